@@ -11,7 +11,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from plotly.offline import get_plotlyjs
 from rich.console import Console
 
-from zkfence.cli._verify import picture
+from zkfence.cli._verify import render_timeline
 from zkfence.verify import Operation, Report, Violation
 
 from . import _plot_style
@@ -48,5 +48,5 @@ def save_page(folder: Path, results: Results, operations: Sequence[Operation], r
 
 def _picture(violation: Violation, report: Report) -> str:
     console = Console(file=StringIO(), width=_CONSOLE_WIDTH, record=True)
-    console.print(picture(violation.evidence, report.origins(violation)))
+    console.print(render_timeline(violation.evidence, report.origins(violation)))
     return "\n".join(line.rstrip() for line in console.export_text().splitlines())

@@ -130,4 +130,4 @@ def __dir__() -> list[str]:
 def __getattr__(name: str) -> object:
     if name == "aio":
         return import_module(".aio", __name__)
-    return _exports.import_later(__name__, _LAZY_EXPORTS, name)
+    return _exports.import_lazily(__name__, _LAZY_EXPORTS, name)

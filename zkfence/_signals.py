@@ -26,8 +26,8 @@ from ._logging import get_logger
 from ._session._session import Session
 
 _log: Final = get_logger()
-_GRACE_OF_SERVER: Final = 0.5  # seconds to wait for the server to confirm that a session is closed
-_CLOSING: Final = 1.0  # seconds for all sessions to be closed
+_SERVER_TIMEOUT: Final = 0.5  # seconds to wait for the server to confirm that a session is closed
+_CLOSE_TIMEOUT: Final = 1.0  # seconds for all sessions to be closed
 _UNWIND_TIMEOUT: Final = 1.0  # seconds for the last `finally` blocks
 _RETRY_DELAY: Final = 0.01  # seconds before retrying an interrupt that had to be postponed
 _TICK: Final = 0.2  # seconds; see `_Task._tick`
@@ -175,7 +175,7 @@ class ExitOnSignals:
 
     def _close_at_exit(self) -> None:
         if os.getpid() == self._pid:
-            self._closer.close_sessions(within=_CLOSING)
+            self._closer.close_sessions(within=_CLOSE_TIMEOUT)
 
     def _handle(self, signum: int, frame: FrameType | None) -> None:
         previous = self._previous[signal.Signals(signum)]
@@ -234,7 +234,7 @@ class ExitOnSignals:
         if end is _Event.LEFT:
             self._closer.cancel()
             return
-        self._closer.close_sessions(within=_CLOSING)
+        self._closer.close_sessions(within=_CLOSE_TIMEOUT)
         _log.warning(
             "%s: %s while work was still in progress: closed all clients and released their locks",
             self._signal.name,
@@ -333,11 +333,11 @@ class Closer:
         # Start all non-blocking closes first, so that one unresponsive server does not delay the release of other
         # locks. Then stop each client, connected ones first.
         clients = [session.client for session in Session.all()]
-        deadline = time.monotonic() + _GRACE_OF_SERVER
-        closing = [client for client in clients if isinstance(client, Client) and client.ask_to_end(_GRACE_OF_SERVER)]
+        deadline = time.monotonic() + _SERVER_TIMEOUT
+        closing = [client for client in clients if isinstance(client, Client) and client.ask_to_end(_SERVER_TIMEOUT)]
         for reference in _etcd.clients.valuerefs():
             if etcd := reference():
-                etcd._close(_GRACE_OF_SERVER)
+                etcd._close(_SERVER_TIMEOUT)
         for ending in closing:
             ending.await_end(deadline)
         for client in sorted(clients, key=lambda client: not client.connected):

@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from ._http._receiver import HttpReceiver
     from ._memory import MemoryReceiver
     from ._mysql import MySQLHandle, MySQLReceiver
-    from ._object_store._object_store import ObjectStoreReceiver
+    from ._object_store._azure_gcs import ObjectStoreReceiver
     from ._object_store._s3 import S3Receiver
     from ._outbox import Outbox, OutboxEntry
     from ._postgres import PostgresHandle, PostgresReceiver
@@ -149,7 +149,7 @@ _LAZY_IMPORTS: Final = {
     "MemoryReceiver": "._memory",
     "MySQLHandle": "._mysql",
     "MySQLReceiver": "._mysql",
-    "ObjectStoreReceiver": "._object_store._object_store",
+    "ObjectStoreReceiver": "._object_store._azure_gcs",
     "Outbox": "._outbox",
     "OutboxEntry": "._outbox",
     "PostgresHandle": "._postgres",
@@ -172,4 +172,4 @@ def __dir__() -> list[str]:
 
 
 def __getattr__(name: str) -> object:
-    return _exports.import_later(__name__, _LAZY_IMPORTS, name)
+    return _exports.import_lazily(__name__, _LAZY_IMPORTS, name)

@@ -8,21 +8,21 @@ from typing import Final, Protocol
 
 
 class ForkAware(Protocol):
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Drop inherited state in the single-threaded child. Closing connections would end the parent's sessions."""
 
 
 _instances: Final[weakref.WeakSet[ForkAware]] = weakref.WeakSet()
 
 
-def tell_of_forks(instance: ForkAware) -> None:
+def register_fork_hook(instance: ForkAware) -> None:
     """Call ``instance.reset_after_fork()`` in every forked child. Only a weak reference is kept."""
     _instances.add(instance)
 
 
 def _after_fork_in_child() -> None:
     for instance in list(_instances):
-        instance.leave_to_parent()
+        instance.reset_after_fork()
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)

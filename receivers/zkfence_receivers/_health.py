@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from ._receiver import Receiver, Request, read_beside_holder
+from ._receiver import Receiver, Request, grantless_read
 from .words import Action, StaleToken, Stamp, Token
 
 RESOURCE: Final = "zkfence-health"
@@ -25,4 +25,4 @@ def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = F
         for action in (Action.CLAIM, Action.WRITE, Action.DELETE) if write else (Action.CLAIM,):
             receiver.perform(Request(resource, action, stamp))
     # Reading a resource that has no mark requires additional permissions, such as s3:ListBucket.
-    receiver.perform(read_beside_holder(f"{RESOURCE}-unclaimed", None))
+    receiver.perform(grantless_read(f"{RESOURCE}-unclaimed", None))

@@ -6,7 +6,7 @@ import threading
 from collections import OrderedDict
 from typing import Final
 
-from ._fork import tell_of_forks
+from ._fork import register_fork_hook
 from ._receiver import Request
 from .words import Mark, Verdict, admit
 from .words._stamp import is_numbered
@@ -23,9 +23,9 @@ class MarkCache:
     def __init__(self) -> None:
         self._marks: OrderedDict[str, Mark] = OrderedDict()
         self._lock = threading.Lock()
-        tell_of_forks(self)
+        register_fork_hook(self)
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         self._lock = threading.Lock()  # a thread of the parent may have held it during the fork
 
     def expected(self, request: Request) -> tuple[Mark, Mark] | None:

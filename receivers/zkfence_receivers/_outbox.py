@@ -135,7 +135,7 @@ class OutboxBackend(Protocol):
     def is_connection(self, value: object) -> bool:
         """Return whether ``value`` is a connection of this database's driver."""
 
-    def ask(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
+    def run_query(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
         """Run a statement in autocommit mode on the receiver's connection. May be retried. Raises `ReceiverError`."""
 
     def execute(self, connection: Any, statement: str, *parameters: str | bytes | None) -> None:
@@ -279,7 +279,7 @@ class Outbox:
         table = self._table
         if hasattr(table.store, "check"):  # SQLite is checked when it is opened
             table.store.check()
-        table.ask(_CHECK_PRIVILEGE)  # without the privilege, each restart would resend the first entry
+        table.run_query(_CHECK_PRIVILEGE)  # without the privilege, each restart would resend the first entry
         for term in leadership:
             try:
                 with term as grant:
@@ -306,7 +306,7 @@ class Outbox:
             key = str(key).lower()
             keys = self._table.scan(_FAILED_KEY, key) if _KEY.fullmatch(key) else []
         for batch in _batches(keys):
-            self._table.ask(_RETRY, *batch)
+            self._table.run_query(_RETRY, *batch)
         return len(keys)
 
 
@@ -318,16 +318,16 @@ class _Table:
         self.database = database
         self.transient = (database.errors, OutcomeUnknown, StoreBusy, StoreFailed, UnsafeStore)
 
-    def ask(self, statement: str, *keys: str) -> Sequence[Sequence[Any]]:
+    def run_query(self, statement: str, *keys: str) -> Sequence[Sequence[Any]]:
         sql = self.database.fragments
-        return self.database.ask(statement.format(**sql, keys=", ".join([sql["uuid"]] * len(keys))), *keys)
+        return self.database.run_query(statement.format(**sql, keys=", ".join([sql["uuid"]] * len(keys))), *keys)
 
     def scan(self, query: str, *keys: str) -> list[str]:
-        return [_text(key) for (key,) in self.ask(query, *keys)]
+        return [_text(key) for (key,) in self.run_query(query, *keys)]
 
     def entries(self, query: str, *keys: str) -> Iterator[tuple[OutboxEntry, bool]]:
         """Yield each entry, and whether it has an attempt with no recorded result."""
-        for key, name, body, tries, column, set_aside in self.ask(query, *keys):
+        for key, name, body, tries, column, set_aside in self.run_query(query, *keys):
             resource, text = self.database.resource_of(name), _text(column or "")
             error = None if column is None or text == _IN_FLIGHT else text.removeprefix(_IN_FLIGHT)
             entry = OutboxEntry(_text(key), resource, bytes(body), int(tries), error, bool(int(set_aside or 0)))

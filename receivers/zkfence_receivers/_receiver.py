@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from types import TracebackType
 from typing import IO, Any, Final, Self, TypeVar, cast
 
-from ._request_events import telling
+from ._request_events import timed_request
 from ._shared import _listeners
 from ._streams._file_objects import OpenOptions, WriteBlock, writing
 from ._streams._snapshot import Snapshot
@@ -86,21 +86,21 @@ class Receiver(ABC):
         although there was no newer holder, `WrongLock` if the resource belongs to another lock, and `Unfenced` if it
         has data but no mark.
         """
-        return Handle(self, resource, self._take(Action.CLAIM, resource, grant))
+        return Handle(self, resource, self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     def adopt(self, resource: str, grant: Claimant | Stamp) -> Handle:
         """Claim existing data that was written without zkfence, leaving its content unchanged.
 
         If the resource already has a mark, this is the same as `claim`.
         """
-        return Handle(self, resource, self._take(Action.ADOPT, resource, grant))
+        return Handle(self, resource, self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     def apply_stamped(self, resource: str, payload: bytes | None, stamp: Stamp) -> Reply:
         """Apply one stamped write, in a service that receives stamps from its clients.
 
         A ``payload`` of ``None`` deletes the data. A retry with the same stamp and payload is applied only once.
         """
-        return self._perform_told(stamped_request(resource, payload, stamp))
+        return self._perform_timed(stamped_request(resource, payload, stamp))
 
     def reset_mark(self, resource: str, *, expect: Token, to: Token, reason: str) -> Mark:
         """Lower a mark and return the new one. Use this to recover from a forged token that no grant can exceed.
@@ -149,7 +149,7 @@ class Receiver(ABC):
         mark = self.mark(resource)
         while True:
             try:
-                data = self.perform(read_beside_holder(resource, mark)).data
+                data = self.perform(grantless_read(resource, mark)).data
             except Refused:
                 before, mark = mark, self.mark(resource)
                 if mark == before:
@@ -215,24 +215,24 @@ class Receiver(ABC):
         data = self.perform(request).data
         return None if data is None else io.BytesIO(data)
 
-    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # overriding is optional
+    def _raise_if_stale(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # overriding is optional
         """Raise early if the commit would be rejected. Overridden by stores in which staging is expensive."""
 
-    def _perform_told(self, request: Request) -> Reply:
+    def _perform_timed(self, request: Request) -> Reply:
         """Call `perform` and emit a `Requested` event."""
         if not _listeners.listeners:
             return self.perform(request)
-        with telling(self, request.resource, request.action, request.stamp):
+        with timed_request(self, request.resource, request.action, request.stamp):
             return self.perform(request)
 
-    def _take(self, action: Action, resource: str, grant: Claimant | Stamp) -> Stamps:
+    def _claim_or_adopt(self, action: Action, resource: str, grant: Claimant | Stamp) -> Stamps:
         """Claim or adopt the resource, and return the grant's request counter for it."""
         stamps = stamps_at(self, grant, check_name(resource, "resource"))
         stamps.check()
         if not _listeners.listeners:
             self._perform_claim(action, resource, grant, stamps)
         else:
-            with telling(self, resource, action, stamps):
+            with timed_request(self, resource, action, stamps):
                 self._perform_claim(action, resource, grant, stamps)
         return stamps
 
@@ -269,7 +269,7 @@ class Handle:
     def read(self) -> bytes | None:
         """Return the resource's data, or ``None`` if it has none."""
         request = Request(self.resource, Action.READ, self._stamps.reading(), claimed=True)
-        return self._receiver._perform_told(request).data
+        return self._receiver._perform_timed(request).data
 
     def write(self, data: bytes) -> None:
         """Replace all of the resource's data. Data and mark are durable when this returns.
@@ -301,7 +301,7 @@ class Handle:
         if "w" in mode:
             return cast(IO[Any], WriteBlock(self._writing(options)))
         request = Request(self.resource, Action.READ, self._stamps.reading(), claimed=True)
-        with telling(self._receiver, self.resource, Action.READ, request.stamp):
+        with timed_request(self._receiver, self.resource, Action.READ, request.stamp):
             file = self._receiver._read_stream(request)
         if file is None:
             raise FileNotFoundError(f"resource {self.resource!r} has no data")
@@ -319,14 +319,14 @@ class Handle:
         """Yield staged data for the block to fill and seal, then commit it."""
         self._stamps.check()
         stamp, pid = replace(self._stamps._first, op=None), os.getpid()
-        self._receiver._raise_if_fenced_off(self.resource, stamp)
+        self._receiver._raise_if_stale(self.resource, stamp)
         staged = begin(self.resource, stamp)
         may_be_published = False
         try:
             try:
                 yield staged
             except (OSError, StoreFailed):  # a successor's sweep may have removed the staged data
-                self._receiver._raise_if_fenced_off(self.resource, stamp)
+                self._receiver._raise_if_stale(self.resource, stamp)
                 raise
             may_be_published = True
             try:
@@ -345,7 +345,7 @@ class Handle:
         self._stamps.check()  # check before locking too: in a forked child, the lock may never be released
         with self._stamps.turn:
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
-            reply = self._receiver._perform_told(request)
+            reply = self._receiver._perform_timed(request)
             if reply.duplicate:
                 self._stamps._note_duplicate(self.resource)
             return reply
@@ -422,7 +422,7 @@ class Reply:
     duplicate: bool = False
 
 
-def read_beside_holder(resource: str, mark: Mark | None) -> Request:
+def grantless_read(resource: str, mark: Mark | None) -> Request:
     """Build a read request for a caller without a grant, using the identity of the holder recorded in ``mark``."""
     return Request(resource, Action.READ, Stamp(Token(1), mode=Mode.READ) if mark is None else mark.reading())
 

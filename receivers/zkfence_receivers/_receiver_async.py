@@ -13,8 +13,8 @@ from typing import Final, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from . import _receiver as _blocking
-from ._receiver import Reply, Request, Reset, check_payload, read_beside_holder, stamped_request
-from ._request_events import telling
+from ._receiver import Reply, Request, Reset, check_payload, grantless_read, stamped_request
+from ._request_events import timed_request
 from ._shared import _listeners
 from .words import (
     Action,
@@ -57,15 +57,15 @@ class Receiver(ABC):
 
         See `zkfence_receivers.Receiver.claim`.
         """
-        return Handle(self, resource, await self._take(Action.CLAIM, resource, grant))
+        return Handle(self, resource, await self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     async def adopt(self, resource: str, grant: Claimant | Stamp) -> Handle:
         """Claim existing data that was written without zkfence, leaving its content unchanged."""
-        return Handle(self, resource, await self._take(Action.ADOPT, resource, grant))
+        return Handle(self, resource, await self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     async def apply_stamped(self, resource: str, payload: bytes | None, stamp: Stamp) -> Reply:
         """Apply one stamped write or deletion. See `zkfence_receivers.Receiver.apply_stamped`."""
-        return await self._perform_told(stamped_request(resource, payload, stamp))
+        return await self._perform_timed(stamped_request(resource, payload, stamp))
 
     async def reset_mark(self, resource: str, *, expect: Token, to: Token, reason: str) -> Mark:
         """Lower a mark while all workers are stopped. See `zkfence_receivers.Receiver.reset_mark`."""
@@ -92,7 +92,7 @@ class Receiver(ABC):
         mark = await self.mark(resource)
         while True:
             try:
-                data = (await self.perform(read_beside_holder(resource, mark))).data
+                data = (await self.perform(grantless_read(resource, mark))).data
             except Refused:
                 before, mark = mark, await self.mark(resource)
                 if mark == before:
@@ -111,19 +111,19 @@ class Receiver(ABC):
         """Store a reset. See `zkfence_receivers.Receiver.put_reset`."""
         raise ReceiverError(reset.resource, f"{type(self).__name__} cannot reset marks")
 
-    async def _perform_told(self, request: Request) -> Reply:
+    async def _perform_timed(self, request: Request) -> Reply:
         if not _listeners.listeners:
             return await self.perform(request)
-        with telling(self, request.resource, request.action, request.stamp):
+        with timed_request(self, request.resource, request.action, request.stamp):
             return await self.perform(request)
 
-    async def _take(self, action: Action, resource: str, grant: Claimant | Stamp) -> Stamps:
+    async def _claim_or_adopt(self, action: Action, resource: str, grant: Claimant | Stamp) -> Stamps:
         stamps = stamps_at(self, grant, check_name(resource, "resource"))
         stamps.check()
         if not _listeners.listeners:
             await self._perform_claim(action, resource, grant, stamps)
         else:
-            with telling(self, resource, action, stamps):
+            with timed_request(self, resource, action, stamps):
                 await self._perform_claim(action, resource, grant, stamps)
         return stamps
 
@@ -156,7 +156,7 @@ class Handle:
     async def read(self) -> bytes | None:
         """Return the resource's data, or ``None`` if it has none."""
         request = Request(self.resource, Action.READ, self._stamps.reading(), claimed=True)
-        return (await self._receiver._perform_told(request)).data
+        return (await self._receiver._perform_timed(request)).data
 
     async def write(self, data: bytes) -> None:
         """Replace all of the resource's data. Data and mark are durable when this returns."""
@@ -170,7 +170,7 @@ class Handle:
         self._stamps.check()  # check before locking too: in a forked child, the lock may never be released
         async with turn_of(self._stamps):
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
-            reply = await self._receiver._perform_told(request)
+            reply = await self._receiver._perform_timed(request)
             if reply.duplicate:
                 self._stamps._note_duplicate(self.resource)
             return reply

@@ -14,7 +14,9 @@ from .words import Action, Refused, Stamp, Stamps
 _NO_EVENT: Final = nullcontext()
 
 
-def telling(store: object, resource: str, action: Action, stamp: Stamp | Stamps) -> AbstractContextManager[object]:
+def timed_request(
+    store: object, resource: str, action: Action, stamp: Stamp | Stamps
+) -> AbstractContextManager[object]:
     """Return a context manager that emits a `Requested` event with the block's duration and outcome."""
     return _RequestTimer(store, resource, action, stamp) if _listeners.listeners else _NO_EVENT
 
@@ -42,7 +44,7 @@ class _RequestTimer:
     ) -> None:
         seconds = time.monotonic() - self._started
         mark = error.mark if isinstance(error, Refused) else None
-        _listeners.tell(
+        _listeners.emit(
             Requested(
                 time.time(),
                 _store_name(self._store),

@@ -59,7 +59,7 @@ def test_list_and_show_report_holders(run: Run, grant: Grant) -> None:
 
 
 def test_table_fits_width_and_strips_control_characters() -> None:
-    columns = [Column("LOCK", least=4), Column("WAITING", is_number=True), Column("INFO", least=1)]
+    columns = [Column("LOCK", min_width=4), Column("WAITING", is_number=True), Column("INFO", min_width=1)]
     rows = [["report", "7", "\x1b[2Jtwo\nlines"], ["日本語", "12", ""]]
     assert table(columns, rows, None) == [
         "LOCK    WAITING  INFO",

@@ -70,7 +70,7 @@ class Run:
                     found.append((entry / "cmdline").read_text().replace("\0", " "))
         return found
 
-    def keeper(self) -> int:
+    def supervisor(self) -> int:
         [pid] = (
             (Path("/proc") / str(self.process.pid) / "task" / str(self.process.pid) / "children").read_text().split()
         )
@@ -315,7 +315,7 @@ def test_slow_initial_connection_does_not_lose_lock(
             assert run.wait() == (0, "", "")
 
 
-@pytest.mark.parametrize("killed", ["front", "keeper"])
+@pytest.mark.parametrize("killed", ["launcher", "supervisor"])
 def test_killing_supervisor_kills_command_and_removes_files(
     killed: str,
     zkfence_ensemble: LocalEnsemble,
@@ -331,12 +331,12 @@ def test_killing_supervisor_kills_command_and_removes_files(
     ) as run:  # fmt: skip
         assert run.line()
         assert len(list(tmp_path.iterdir())) == 1
-        names = [Path(f"/proc/{run.keeper()}/{file}").read_text() for file in ("comm", "cmdline")]
+        names = [Path(f"/proc/{run.supervisor()}/{file}").read_text() for file in ("comm", "cmdline")]
         assert "zkfence" not in "".join(names)  # otherwise `killall zkfence` would kill both supervisor processes
-        os.kill(run.process.pid if killed == "front" else run.keeper(), signal.SIGKILL)
+        os.kill(run.process.pid if killed == "launcher" else run.supervisor(), signal.SIGKILL)
         with FencedLock(zkfence_zk, "killed", namespace=zkfence_namespace).acquire(timeout=TIMEOUT):
             assert run.processes() == []
-        assert run.wait()[0] == (-signal.SIGKILL if killed == "front" else 125)
+        assert run.wait()[0] == (-signal.SIGKILL if killed == "launcher" else 125)
         assert list(tmp_path.iterdir()) == []
 
 

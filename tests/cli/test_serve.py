@@ -23,7 +23,7 @@ from typer.testing import CliRunner
 
 from tests.tools.waiting import eventually
 from zkfence.cli._app import app
-from zkfence.cli._serve import _listening
+from zkfence.cli._serve import _create_listener
 from zkfence.testing import LocalEnsemble, Zombie, holding
 from zkfence_receivers import HttpReceiver, LeaseOver, StaleToken, Stamp, StoreBusy, StoreFailed
 from zkfence_receivers.conformance import Grant
@@ -151,7 +151,7 @@ def test_sigterm_right_after_startup_exits_cleanly(files: list[str]) -> None:
 
 def test_connections_use_tcp_nodelay() -> None:
     with (
-        _listening("127.0.0.1", 0) as listener,
+        _create_listener("127.0.0.1", 0) as listener,
         socket.create_connection(listener.getsockname()),
         listener.accept()[0] as connection,
     ):

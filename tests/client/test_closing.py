@@ -231,7 +231,7 @@ def test_request_racing_with_stop_fails_and_is_never_sent(
             return refusal
 
     with monkeypatch.context() as patch:
-        patch.setattr(_client, "_REFUSALS", StopsClientOnLookup(_client._REFUSALS))
+        patch.setattr(_client, "_ERRORS_BY_STATE", StopsClientOnLookup(_client._ERRORS_BY_STATE))
         result = client.create_async(zkfence_namespace)
     with pytest.raises(ConnectionClosedError):
         result.get(timeout=60)

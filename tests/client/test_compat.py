@@ -110,8 +110,8 @@ def test_only_client_package_uses_private_kazoo_attributes():
 
 
 def test_kazoo_loop_calls_select_before_read() -> None:
-    """`Connection` takes over in the first iteration of kazoo's loop, because its socket reports itself readable. It
-    does not return until the session is closed.
+    """`BatchingConnection` takes over in the first iteration of kazoo's loop, because its socket reports itself
+    readable. It does not return until the session is closed.
     """
     names = ConnectionHandler._connect_attempt.__code__.co_names
     order = ["_connect", "reset", "select", "_read_socket", "CLOSE_RESPONSE", "_send_request", "_send_ping"]

@@ -33,7 +33,7 @@ from kazoo.security import CREATOR_ALL_ACL
 
 import zkfence
 from tests.tools.waiting import eventually, time_limit
-from zkfence._client._connection import Connection
+from zkfence._client._connection import BatchingConnection
 from zkfence.testing import LocalEnsemble
 
 from .conftest import Proxy
@@ -66,7 +66,7 @@ def work(client: KazooClient, root: str, rounds: int) -> None:
 
 
 def test_mixed_requests_from_many_threads(zk: zkfence.Client, zkfence_namespace: str) -> None:
-    assert isinstance(zk._connection, Connection)
+    assert isinstance(zk._connection, BatchingConnection)
     errors: list[BaseException] = []
 
     def run(number: int) -> None:
@@ -98,13 +98,13 @@ def in_thread(function: Callable[[], object]) -> None:
 
 def test_only_non_main_threads_send_directly(zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     senders: set[threading.Thread] = set()
-    enqueue = Connection._enqueue
+    enqueue = BatchingConnection._enqueue
 
-    def record(connection: Connection, sock: Any) -> bool:
+    def record(connection: BatchingConnection, sock: Any) -> bool:
         senders.add(threading.current_thread())
         return enqueue(connection, sock)
 
-    monkeypatch.setattr(Connection, "_enqueue", record)
+    monkeypatch.setattr(BatchingConnection, "_enqueue", record)
     for _ in range(5):
         assert zk.exists("/") is not None
     assert len(senders) == 1

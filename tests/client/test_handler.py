@@ -16,7 +16,7 @@ from kazoo.protocol.states import Callback
 import zkfence
 from tests.tools.waiting import eventually, time_limit
 from zkfence._client import _client, _compat
-from zkfence._client._connection import Connection
+from zkfence._client._connection import BatchingConnection
 from zkfence._client._handler import Handler, may_block, never_blocks
 from zkfence._session._session import Session
 from zkfence.testing import LocalEnsemble
@@ -49,7 +49,7 @@ def test_unknown_kazoo_uses_fallback_and_warns_once(
 ) -> None:
     caplog.set_level(logging.WARNING, "zkfence")
     clients = [connect(session_timeout=7.0), connect(session_timeout=7.0)]
-    assert not any(isinstance(client._connection, Connection) for client in clients)
+    assert not any(isinstance(client._connection, BatchingConnection) for client in clients)
     assert len([message for message in caplog.messages if "2.99.0 is not 2.11" in message]) == 1
     assert clients[0].negotiated_timeout == 7.0
     work(clients[0], zkfence_namespace, 3)

@@ -78,7 +78,7 @@ def test_session_restored_from_backup_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The backup contains an ephemeral node that the client has since deleted."""
-    monkeypatch.setattr(_outage, "PATIENCE", 0.0)
+    monkeypatch.setattr(_outage, "ABANDON_AFTER", 0.0)
     [server] = killable.nodes
     client = connect(proxy.address, session_timeout=50.0)
     session = client.client_id
@@ -93,7 +93,7 @@ def test_session_restored_from_backup_is_closed(
 
 @pytest.mark.parametrize("scheme", ["sasl", "digest"])
 def test_reconnects_to_restored_server_requiring_authentication(monkeypatch, tmp_path, connect, scheme):
-    monkeypatch.setattr(_outage, "PATIENCE", 0.0)
+    monkeypatch.setattr(_outage, "ABANDON_AFTER", 0.0)
     jaas = tmp_path / "jaas.conf"
     jaas.write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_w="pw"; };')
     config = {
@@ -154,7 +154,7 @@ def test_connect_retries_if_first_session_expires(connect: Connect, monkeypatch:
 
 
 def test_single_dropped_handshake_does_not_end_session(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_outage, "PATIENCE", 0.0)
+    monkeypatch.setattr(_outage, "ABANDON_AFTER", 0.0)
     client = connect(session_timeout=30.0)
     session, take, refused = client.client_id, SearchingConnection._connect, threading.Event()
 
@@ -162,7 +162,7 @@ def test_single_dropped_handshake_does_not_end_session(connect: Connect, monkeyp
         if refused.is_set():
             return take(connection, *place)
         refused.set()
-        connection._give_up_at = time.monotonic() + 60
+        connection._attempt_deadline = time.monotonic() + 60
         connection._socket = connection.handler.create_connection(place[1:])
         raise ConnectionDropped
 
@@ -204,11 +204,11 @@ def test_outage_is_logged_at_start_periodically_and_at_end(
     client._stopped.clear()
     client._session_id = 1
     outage = Outage(client)
-    outage.goes_on("dropped")
+    outage.record_failure("dropped")
     for _ in range(250):
         clock += 0.5
-        outage.goes_on("refused")
-    outage.ends("zk1:2181")
+        outage.record_failure("refused")
+    outage.finish("zk1:2181")
     assert caplog.messages == [
         "no connection to ZooKeeper: dropped",
         "no connection to ZooKeeper for 60 s: refused",

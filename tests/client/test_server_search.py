@@ -21,7 +21,7 @@ from zkfence.testing import LocalEnsemble
 @pytest.fixture
 def short_attempt_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the per-server timeout of the first round of connection attempts."""
-    monkeypatch.setattr(_server_search, "_PATIENCE", 0.3)
+    monkeypatch.setattr(_server_search, "_INITIAL_TIMEOUT", 0.3)
 
 
 @pytest.mark.parametrize("named", ["each by its own name", "all by one name"])
@@ -59,7 +59,7 @@ def test_hung_server_does_not_consume_connect_timeout(
     hung_server: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(_server_search, "_PATIENCE", 60.0)
+    monkeypatch.setattr(_server_search, "_INITIAL_TIMEOUT", 60.0)
     hosts = f"{hung_server},{zkfence_ensemble.hosts}"
     assert connect(hosts, session_timeout=60.0, connect_timeout=8.0, randomize_hosts=False).connected
 
@@ -96,7 +96,9 @@ def test_failed_server_is_tried_last() -> None:
             with contextlib.suppress(ConnectionDropped):
                 connection._connect(*place)
             assert connection._expand_client_hosts()[-1] == place
-    assert connection._patience <= _server_search._PATIENCE, "a server that refuses, and starts, may hang after that"
+    assert connection._base_timeout <= _server_search._INITIAL_TIMEOUT, (
+        "a server that refuses, and starts, may hang after that"
+    )
 
 
 def test_leave_server_does_nothing_on_closed_client() -> None:
@@ -112,7 +114,9 @@ def test_grant_survives_hung_server(
     zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(PingTimer, "gone", lambda *_: False)  # the ping timeout alone can be too slow to save a lease
+    monkeypatch.setattr(
+        PingTimer, "timed_out", lambda *_: False
+    )  # the ping timeout can be too slow to save a lease
     with Proxy(zkfence_ensemble.hosts) as mine:
         hosts = f"{mine.address},{zkfence_ensemble.hosts}"
         client = connect(hosts, session_timeout=8.0, randomize_hosts=False)
@@ -131,7 +135,7 @@ def test_lock_holder_uses_shorter_attempt_timeout(
     client = connect(f"{zkfence_ensemble.hosts},{hung_server}", session_timeout=12.0, randomize_hosts=False)
     allowed, expect = [], client.handler.expect
     monkeypatch.setattr(client.handler, "expect", lambda *attempt: (allowed.append(attempt[-1]), expect(*attempt)))
-    monkeypatch.setattr(_server_search, "_HANDSHAKES", 0)  # ignore handshake time, which a busy machine inflates
+    monkeypatch.setattr(_server_search, "_HANDSHAKE_FACTOR", 0)  # ignore handshake time, which a busy machine inflates
     assert client._connection._attempt_timeout() == 3.0
     with zkfence.FencedLock(client, "a", namespace=zkfence_namespace):
         client.leave_server()
@@ -142,6 +146,6 @@ def test_lock_holder_uses_shorter_attempt_timeout(
 @pytest.mark.parametrize(("handshake", "silent", "allowed"), [(0.5, 0, 1.5), (0.0, 2, 2.0), (9.0, 0, 3.0)])
 def test_attempt_timeout_grows_for_slow_links_and_servers(handshake, silent, allowed):
     connection = zkfence.Client("127.0.0.1:1,127.0.0.1:2", 12.0)._connection
-    connection._silent = set(connection._expand_client_hosts()[:silent])
+    connection._timed_out = set(connection._expand_client_hosts()[:silent])
     connection._handshake, connection.is_holding = handshake, lambda: True
     assert connection._attempt_timeout() == allowed

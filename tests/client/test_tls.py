@@ -93,7 +93,7 @@ def test_connects_with_matching_certificate(tls_server: TlsServer, zkfence_names
 def test_hung_handshake_fails_over_to_next_server(
     tls_server: TlsServer, hung_server: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_server_search, "_PATIENCE", 0.3)
+    monkeypatch.setattr(_server_search, "_INITIAL_TIMEOUT", 0.3)
     with tls_server.connect(
         f"{hung_server},{tls_server.localhost}", session_timeout=60.0, randomize_hosts=False
     ) as client:

@@ -98,7 +98,7 @@ def test_late_write_of_paused_holder_is_rejected(
 
 STUCK_WORKER = """
 import sys, threading, time, zkfence.etcd, zkfence._signals
-zkfence._signals._GRACE_OF_SERVER = zkfence._signals._CLOSING = 60  # for a busy machine
+zkfence._signals._SERVER_TIMEOUT = zkfence._signals._CLOSE_TIMEOUT = 60  # for a busy machine
 lock = zkfence.etcd.EtcdLock(zkfence.etcd.EtcdClient(sys.argv[1]), "stuck", ttl=600)
 with zkfence.exit_on_signals(grace=0):
     for _ in range(2):

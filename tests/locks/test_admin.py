@@ -20,7 +20,7 @@ import zkfence
 from tests.tools.holders import Holders
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token
 from zkfence._admin import _locks
-from zkfence._admin._locks import IdleLocks, break_lock, find_idle, line_of, overview, tidy
+from zkfence._admin._locks import IdleLocks, break_lock, contenders_of, find_idle, overview, tidy
 from zkfence.testing import LocalEnsemble, Zombie
 from zkfence_receivers import FileReceiver, StaleToken, Stamp
 
@@ -68,7 +68,7 @@ def test_overview_lists_semaphore_as_one_lock(
     tokens = [acquirer.grant.token for acquirer in acquirers[:2]]
     assert [each.token for each in only.holders] == tokens
     for name in ("s", "s#0", "s#1"):
-        assert [each.token for each in line_of(other_zk, name, namespace=zkfence_namespace)] == [*tokens, None]
+        assert [each.token for each in contenders_of(other_zk, name, namespace=zkfence_namespace)] == [*tokens, None]
     for acquirer in acquirers:
         acquirer.release()
 

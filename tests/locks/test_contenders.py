@@ -65,7 +65,7 @@ def test_non_string_info_is_converted_to_string(zk: zkfence.Client, zkfence_name
 def test_held_since_is_published_for_long_held_lock(
     lock: FencedLock, other: FencedLock, queue: LockQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_held_since, "_LONG", 0.0)
+    monkeypatch.setattr(_held_since, "_PUBLISH_DELAY", 0.0)
     acquirers = [queue.enqueue(each) for each in (lock, other, lock)]
     came_first = time.time()
     acquirers[0].release()

@@ -140,7 +140,7 @@ def test_safety_margin_is_capped_for_long_sessions(
             remaining = session.remaining()
             assert remaining - session.until_warning() > 0.09  # margin for a thread that wakes up late
             left: list[float] = []
-            HeldLocks.of(session).all()[0].when_lost(lambda: left.append(session.remaining()))
+            HeldLocks.of(session).all()[0].add_loss_listener(lambda: left.append(session.remaining()))
             advance_clock(session, monkeypatch, session.remaining() - 2.0)
             session._heartbeat.connection_changed()  # make the heartbeat thread reread the clock
             assert grant.lost.wait(60)
@@ -441,7 +441,7 @@ def test_idle_heartbeat_resumes_with_next_grant(connect, zkfence_namespace, monk
     client = connect(session_timeout=6.0)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     lock.acquire().release()
-    eventually(lambda: lock._session._heartbeat._is_resting, "the heartbeat is idle")
+    eventually(lambda: lock._session._heartbeat._is_idle, "the heartbeat is idle")
     spy = RequestSpy(client, monkeypatch)
     with lock.acquire() as grant:
         eventually(lambda: spy.sent_at, "a heartbeat is sent")

@@ -112,7 +112,7 @@ def test_long_wait_is_logged(
 ) -> None:
     caplog.set_level(logging.INFO, "zkfence")
     with zkfence.FencedLock(zk, "quick"):
-        monkeypatch.setattr("zkfence._session._lock_events._LONG", 0.0)
+        monkeypatch.setattr("zkfence._session._lock_events._SLOW_WAIT", 0.0)
     with zkfence.FencedLock(zk, "slow") as grant:
         pass
 

@@ -78,7 +78,7 @@ def test_uncontended_reacquire_takes_one_round_trip(zk, lock, zkfence_namespace,
 
 def test_handoff_to_next_client_needs_no_read(faults, queue, lock, other, monkeypatch):
     lock.acquire().release()
-    monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # writing held_since would wake the waiter
+    monkeypatch.setattr(_held_since, "_PUBLISH_DELAY", 3600.0)  # writing held_since would wake the waiter
     holder, waiter = queue.enqueue(lock), queue.enqueue(other)
     faults.effects.clear()
     holder.release()
@@ -140,7 +140,7 @@ def test_fast_path_does_not_wait_for_own_deleted_node(lock: FencedLock, other: F
     lock.acquire(timeout=60).release()
     warm_up_fast_path(lock)
     lock.acquire()._release_later()
-    eventually(lambda: not lock._session._errands_running, "the lock is released")
+    eventually(lambda: not lock._session.jobs._is_running, "the lock is released")
     lock.acquire(timeout=60).release()
 
 

@@ -131,7 +131,7 @@ def test_stall_is_reported_if_heartbeat_detects_it_first(lock, monkeypatch):
 def test_stall_is_reported_if_node_deletion_is_detected_first(lock, other_zk, monkeypatch):
     with lock as grant:
         lost = grant.lost
-        monkeypatch.setattr(lock._session._heartbeat, "_lose", lambda: None)
+        monkeypatch.setattr(lock._session._heartbeat, "_check_lease", lambda: None)
         monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
         other_zk.delete(grant.path)  # simulate session expiry
         assert lost.wait(TIMEOUT)

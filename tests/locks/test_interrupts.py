@@ -16,7 +16,7 @@ from zkfence import FencedLock, LockTimeout
 from zkfence._core._operations import Create
 from zkfence._locks._lock_base import current_owner
 from zkfence._session import _driver
-from zkfence._session._kazoo import Answers
+from zkfence._session._kazoo import BatchResponse
 
 from .conftest import LockQueue, Nodes
 
@@ -34,7 +34,7 @@ def raise_once(function: Callable[..., Any], error: BaseException) -> Callable[.
     return call
 
 
-@pytest.mark.parametrize("step", ["getpid", "drop", "run_errand"])
+@pytest.mark.parametrize("step", ["getpid", "drop", "run_in_background"])
 def test_interrupted_release_still_deletes_node(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -65,8 +65,8 @@ def test_background_thread_start_is_retried_with_next_task(
     done = threading.Event()
     monkeypatch.setattr(zk.handler, "spawn", raise_once(zk.handler.spawn, RuntimeError("can't start new thread")))
     with pytest.raises(RuntimeError):
-        lock._session.run_errand(lambda: None)
-    lock._session.run_errand(done.set)
+        lock._session.run_in_background(lambda: None)
+    lock._session.run_in_background(done.set)
     assert done.wait(60)
 
 
@@ -124,13 +124,13 @@ def test_request_dropped_by_kazoo_does_not_hang(
     """kazoo can drop a request that is queued just as the session expires."""
     lock.acquire().release()
     session, send = lock._session, lock._session.kazoo.send
-    lost: list[Answers] = []
+    lost: list[BatchResponse] = []
 
-    def lose_one(operations: Any, acl: Any, done: Any) -> Answers:
+    def lose_one(operations: Any, acl: Any, done: Any) -> BatchResponse:
         if lost or not isinstance(operations[0], Create):
             return send(operations, acl, done)
         session.connection += 1
-        lost.append(Answers(len(operations), done))
+        lost.append(BatchResponse(len(operations), done))
         return lost[0]
 
     monkeypatch.setattr(session.kazoo, "send", lose_one)

@@ -84,7 +84,7 @@ def test_try_acquire_rolls_back_before_returning(
     locks: FencedLocks, other_b: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with other_b, monkeypatch.context() as patch:
-        patch.setattr(type(locks._session), "run_errand", lambda *_, **__: None)  # disable background cleanup
+        patch.setattr(type(locks._session), "run_in_background", lambda *_, **__: None)  # disable background cleanup
         assert locks.try_acquire() is None
         assert nodes.contenders("a") == []
     grants = locks.try_acquire()

@@ -101,7 +101,7 @@ def test_unanswered_release_does_not_suppress_later_watch_events(
     """kazoo can drop a request permanently, and a recreated namespace can reuse the released node's path."""
     lock.acquire().release()
     session = lock._session
-    session.leaves(PastHolder("/path", 1, "id"))
+    session.watches.begin_release(PastHolder("/path", 1, "id"))
     end_session(zk)
     lock.acquire(timeout=60).release()
     notified: list[str] = []
@@ -128,10 +128,10 @@ def test_local_waiter_is_woken_by_release_response(lock: FencedLock) -> None:
 
     waiter = Waiter()
     session.subscribe("/path", waiter)
-    session.leaves(holder)
+    session.watches.begin_release(holder)
     session._watch(WatchedEvent(EventType.DELETED, KeeperState.CONNECTED, "/path"))
     assert notified == []
-    session.left(holder, True)
+    session.watches.end_release(holder, True)
     session.unsubscribe(["/path"], waiter)
     assert notified == [("/path", holder)]
 
@@ -146,7 +146,7 @@ def test_reconnect_before_wait_wakes_driver(lock: FencedLock) -> None:
 
 def test_lease_renewal_racing_with_expiry_keeps_grants(lock: FencedLock) -> None:
     with lock as grant:
-        lock._held.lease_over(lambda: False)
+        lock._held.lease_expired(lambda: False)
         grant.check()
 
 

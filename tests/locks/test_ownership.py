@@ -105,7 +105,7 @@ def test_cleanup_keeps_node_of_other_session(lock: FencedLock, nodes: Nodes, fau
     faults.raise_at, faults.after_sending = len(faults.effects) + 1, False  # the create, after Ready
     with pytest.raises(KeyboardInterrupt):
         lock.acquire(timeout=60)
-    eventually(lambda: not lock._session._errands_running, "the background cleanup finishes")
+    eventually(lambda: not lock._session.jobs._is_running, "the background cleanup finishes")
     assert nodes.contenders("a") == [stale_node]
 
 

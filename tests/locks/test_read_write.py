@@ -283,7 +283,7 @@ def test_loss_is_detected_before_and_after_downgrade(locks: Locks, other_zk: Kaz
         other_zk.delete(reader.path)
         assert reader.lost.wait(60)
     with locks.writer() as writer:
-        writer._holding._held.watch_no_more(writer._holding)  # disable the watch, so downgrade() detects the loss
+        writer._holding._held.stop_watching(writer._holding)  # disable the watch, so downgrade() detects the loss
         other_zk.delete(writer.path)
         with pytest.raises(LockLost):
             writer.downgrade()

@@ -214,7 +214,7 @@ def test_interrupted_release_keeps_other_nested_grants(
 ) -> None:
     first, second = reentrant.acquire(timeout=60), reentrant.acquire(timeout=60)
     holding = first._holding
-    give_back = holding.give_back
+    give_back = holding.remove_handle
     calls: list[object] = []
 
     def interrupted(handle: object) -> bool:
@@ -225,7 +225,7 @@ def test_interrupted_release_keeps_other_nested_grants(
         return left
 
     with monkeypatch.context() as patch:
-        patch.setattr(type(holding), "give_back", lambda self, handle: interrupted(handle))
+        patch.setattr(type(holding), "remove_handle", lambda self, handle: interrupted(handle))
         with pytest.raises(KeyboardInterrupt):
             second.release()
     assert len(calls) == 2
@@ -240,7 +240,7 @@ def test_reentry_racing_with_release_or_loss_gets_new_token(
     reentrant: FencedLock, other_zk: KazooClient, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, over: str
 ) -> None:
     first = reentrant.acquire(timeout=60)
-    again = _lock_base.LockBase._again
+    again = _lock_base.LockBase._reentrant_holding
 
     def too_late(lock: FencedLock, owner: object, *, wait: bool) -> Any:
         holding = again(lock, owner, wait=wait)
@@ -252,7 +252,7 @@ def test_reentry_racing_with_release_or_loss_gets_new_token(
                 assert first.lost.wait(60)
         return holding
 
-    monkeypatch.setattr(_lock_base.LockBase, "_again", too_late)
+    monkeypatch.setattr(_lock_base.LockBase, "_reentrant_holding", too_late)
     with reentrant.acquire(timeout=60) as second:
         second.check()
         assert second.token > first.token

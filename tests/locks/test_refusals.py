@@ -90,7 +90,7 @@ def test_release_succeeds_if_watermark_exceeds_quota(monkeypatch: pytest.MonkeyP
 def test_denied_release_is_retried_until_permitted(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_driver, "_REFUSAL_PAUSE", 0.05)
+    monkeypatch.setattr(_driver, "_REJECTION_RETRY_DELAY", 0.05)
     grant = lock.acquire()
     counter = grant.path.rpartition("/")[0]
     other_zk.set_acls(counter, [make_acl("world", "anyone", read=True, create=True, admin=True)])

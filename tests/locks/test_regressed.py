@@ -123,7 +123,7 @@ def test_lagging_follower_does_not_confirm_regression(
     zkfence_ensemble3: LocalEnsemble, store: MemoryReceiver, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A follower that is cut off from the leader keeps serving stale reads."""
-    monkeypatch.setattr(_grant_base, "_PATIENCE", 1.0)  # seconds; the request will time out
+    monkeypatch.setattr(_grant_base, "_DIAGNOSIS_TIMEOUT", 1.0)  # seconds; the request will time out
     with (
         lagging_follower(zkfence_ensemble3) as (follower, lag),
         zkfence.connect(follower.address, session_timeout=30.0) as zk,

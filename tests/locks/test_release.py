@@ -109,7 +109,7 @@ def test_background_cleanup_stops_at_session_expiry(
     eventually(lambda: nodes.contenders("a") == [], "the session expires")
     proxy.heal()
     with lock.acquire(timeout=60) as grant:
-        eventually(lambda: not session._errands_running, "the background cleanup stops")
+        eventually(lambda: not session.jobs._is_running, "the background cleanup stops")
         assert nodes.contenders("a") == [grant.path]
 
 
@@ -150,11 +150,11 @@ def test_holder_check_has_priority_over_background_cleanup(
         unblocked.wait(60)
 
     grant = lock.acquire()
-    session.run_errand(block)
+    session.run_in_background(block)
     assert busy.wait(60)
-    session.run_errand(lambda: order.append("leave"))
+    session.run_in_background(lambda: order.append("leave"))
     zk.set(grant.path, b"changed")
-    eventually(lambda: len(session._errands) == 2, "both tasks are queued")
+    eventually(lambda: len(session.jobs._queue) == 2, "both tasks are queued")
     unblocked.set()
     eventually(lambda: len(order) == 2, "both tasks finish")
     assert order == ["look", "leave"]
@@ -163,8 +163,8 @@ def test_holder_check_has_priority_over_background_cleanup(
 
 def test_failing_background_task_does_not_stop_others(lock: FencedLock, caplog: pytest.LogCaptureFixture) -> None:
     done = threading.Event()
-    lock._session.run_errand(lambda: 1 / 0)  # type: ignore[arg-type, return-value]
-    lock._session.run_errand(done.set)
+    lock._session.run_in_background(lambda: 1 / 0)  # type: ignore[arg-type, return-value]
+    lock._session.run_in_background(done.set)
     assert done.wait(60)
     assert "ZeroDivisionError" in caplog.text
 

@@ -18,7 +18,7 @@ from zkfence import FencedLock, FencedSemaphore
 from zkfence._admin import _locks, _repair
 from zkfence._core._layout import PLACEHOLDER, Layout, marker_path
 from zkfence._core._shared_epoch import share_epoch
-from zkfence._locks._lock import ask
+from zkfence._locks._lock import run_steps
 from zkfence._session._session import Session
 from zkfence.verify import Recorder, check, read_history
 from zkfence_receivers import (
@@ -100,7 +100,7 @@ def test_cached_shared_epoch_is_not_used_below_floor(shop, other_zk):
     late.lock("user-0").acquire().release()
     session, layout = Session.of(other_zk), Layout(shop.namespace)
     namespace = session.cache.namespace(shop.namespace)
-    ask(session, share_epoch, layout, layout.lock("other"), namespace)
+    run_steps(session, share_epoch, layout, layout.lock("other"), namespace)
     assert namespace.shared is not None
     shop.retire()
     with late.lock("order-1") as grant:

@@ -169,7 +169,7 @@ def test_held_lock_uses_little_memory(zk: zkfence.Client, monkeypatch: pytest.Mo
 
     The minimum of several batches is used, because a shared dictionary is resized during one of them.
     """
-    monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # avoid background writes during the measurement
+    monkeypatch.setattr(_held_since, "_PUBLISH_DELAY", 3600.0)  # avoid background writes during the measurement
     batch, name = 50, 64
     grants = hold_many(zk, "/m", range(batch))
     taken = []
@@ -282,7 +282,7 @@ def test_repeated_acquisitions_leak_no_resources(
             "listeners": sum(len(session.client.state_listeners) for session in sessions),
             "descriptors": sum(1 for _ in descriptors.iterdir()),
             "held": sum(len(held._by_path) + len(held._by_owner) for held in map(HeldLocks.of, sessions)),
-            "waiting": sum(len(session._wakers) for session in sessions),
+            "waiting": sum(len(session.watches._subscribers) for session in sessions),
             "room": sum(session.quota._taken for session in sessions),
         }
 

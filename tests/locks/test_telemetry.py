@@ -91,7 +91,7 @@ def test_gauges_stay_correct_when_events_are_dropped(
 
     with zkfence.FencedLock(zk, "early-1"):
         eventually(lambda: longest("hold", "early") > 0, "the lock is held")
-        monkeypatch.setattr(_listeners, "_MOST", 0)  # simulate a full event queue
+        monkeypatch.setattr(_listeners, "_MAX_QUEUED", 0)  # simulate a full event queue
     with zkfence.FencedLock(zk, "late-1"):
         assert longest("hold", "early") == longest("wait", "late") == -1
         assert longest("hold", "late") > 0

@@ -51,7 +51,7 @@ def deny(*_: object) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "value"),
     [
-        (_holder_lookup.HolderLookup, "pause", lambda _, remaining: remaining),  # time out before the lookup starts
+        (_holder_lookup.HolderLookup, "max_wait", lambda _, remaining: remaining),  # time out before the lookup starts
         (_holder_lookup, "find_holder", deny),
     ],
     ids=["late", "without rights"],
@@ -60,7 +60,7 @@ def test_failed_holder_lookup_is_not_reported_as_outage(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, owner: object, name: str, value: object
 ) -> None:
     monkeypatch.setattr(owner, name, value)
-    monkeypatch.setattr(_holder_lookup, "_SILENCE", 0.0)
+    monkeypatch.setattr(_holder_lookup, "_RESPONSE_TIMEOUT", 0.0)
 
     def reports_plain_timeout() -> bool:  # retried, as a response can take over 0.1 s under load
         with pytest.raises(LockTimeout) as caught:
@@ -77,7 +77,7 @@ def test_lock_is_acquired_if_released_after_holder_lookup(
 ) -> None:  # fmt: skip
     lookups: list[str] = []
     find_holder = _holder_lookup.find_holder
-    monkeypatch.setattr(_holder_lookup, "_BEFORE", 60.0)
+    monkeypatch.setattr(_holder_lookup, "_LEAD_TIME", 60.0)
     monkeypatch.setattr(_holder_lookup, "find_holder", lambda *lock: lookups.append(lock[1]) or find_holder(*lock))
     with lock:
         waiting = in_background(lambda: other.acquire(timeout=60))

@@ -15,7 +15,7 @@ import zkfence
 from tests.tools.holders import Holders
 from zkfence import LockTimeout
 from zkfence._core._operations import Children, Operation, Sync
-from zkfence._session._kazoo import Answers, Kazoo
+from zkfence._session._kazoo import BatchResponse, KazooAdapter
 from zkfence.aio import FencedLock, FencedSemaphore, Grant
 from zkfence.testing import LocalEnsemble
 
@@ -222,9 +222,9 @@ async def test_mass_cancellation_does_not_search_for_nodes(
     response is about to arrive.
     """
     sent: list[Operation] = []
-    send = Kazoo.send
+    send = KazooAdapter.send
 
-    def record(kazoo: Kazoo, operations: Sequence[Operation], *arguments: Any) -> Answers:
+    def record(kazoo: KazooAdapter, operations: Sequence[Operation], *arguments: Any) -> BatchResponse:
         sent.extend(operations)
         return send(kazoo, operations, *arguments)
 
@@ -232,7 +232,7 @@ async def test_mass_cancellation_does_not_search_for_nodes(
         await lock.try_acquire()
         tasks = [asyncio.create_task(lock.acquire()) for _ in range(600)]
         await nodes.wait_for_at_least(300)
-        monkeypatch.setattr(Kazoo, "send", record)
+        monkeypatch.setattr(KazooAdapter, "send", record)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -325,7 +325,7 @@ async def test_cancellation_is_not_reported_as_timeout(lock: FencedLock, other: 
 
 async def test_cancelled_connect_leaves_no_session(zkfence_ensemble: LocalEnsemble) -> None:
     def sessions() -> int:
-        return zkfence_ensemble.nodes[0]._ask("cons").count("sid=0x")
+        return zkfence_ensemble.nodes[0]._send_command("cons").count("sid=0x")
 
     before = sessions()
     (server,) = zkfence_ensemble.nodes

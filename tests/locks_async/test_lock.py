@@ -144,7 +144,7 @@ async def test_timeout_names_holder_or_raises_no_answer(
             return find_holder(*lock)
 
         monkeypatch.setattr(_holder_lookup, "find_holder", pause_then_find_holder)
-        monkeypatch.setattr(_holder_lookup, "_SILENCE", 0.05)
+        monkeypatch.setattr(_holder_lookup, "_RESPONSE_TIMEOUT", 0.05)
         try:
             with pytest.raises(NoAnswer):
                 await other.acquire(timeout=1.5)

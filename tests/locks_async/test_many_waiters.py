@@ -19,7 +19,7 @@ from zkfence import LockTimeout
 from zkfence._core._operations import Children, Listing, Multi, Operation
 from zkfence._session._driver_async import Driver
 from zkfence._session._held_locks import HeldLocks
-from zkfence._session._kazoo import Answers, Kazoo
+from zkfence._session._kazoo import BatchResponse, KazooAdapter
 from zkfence._session._request_limit import LIMIT, RequestLimit
 from zkfence._session._session import Session
 from zkfence.aio import FencedLock, FencedReadLock, Grant
@@ -133,9 +133,9 @@ async def test_simultaneous_waiters_cause_no_thundering_herd(
     """All waiters predict the same node name and watch it, so its deletion could wake them all."""
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     sent: list[Operation] = []
-    send = Kazoo.send
+    send = KazooAdapter.send
 
-    def record(kazoo: Kazoo, operations: Sequence[Operation], *arguments: Any) -> Answers:
+    def record(kazoo: KazooAdapter, operations: Sequence[Operation], *arguments: Any) -> BatchResponse:
         sent.extend(operations)
         return send(kazoo, operations, *arguments)
 
@@ -147,7 +147,7 @@ async def test_simultaneous_waiters_cause_no_thundering_herd(
         for _ in range(200):
             group.create_task(use())
         await nodes.wait_for(201)
-        monkeypatch.setattr(Kazoo, "send", record)
+        monkeypatch.setattr(KazooAdapter, "send", record)
     # listing is cheaper when few waiters remain
     assert sum(isinstance(operation, Children) for operation in sent) <= 40
 
@@ -156,14 +156,14 @@ async def test_simultaneous_waiters_cause_no_thundering_herd(
 def requests(monkeypatch: pytest.MonkeyPatch, zkfence_namespace: str) -> list[Operation]:
     """Record the requests sent for this test's namespace."""
     sent: list[Operation] = []
-    request = Kazoo._request
+    request = KazooAdapter._request
 
-    def record(kazoo: Kazoo, operation: Operation, acl: Any) -> object:
+    def record(kazoo: KazooAdapter, operation: Operation, acl: Any) -> object:
         if zkfence_namespace in repr(operation):
             sent.append(operation)
         return request(kazoo, operation, acl)
 
-    monkeypatch.setattr(Kazoo, "_request", record)
+    monkeypatch.setattr(KazooAdapter, "_request", record)
     return sent
 
 
@@ -285,7 +285,7 @@ async def test_repeated_acquisition_leaks_no_resources(zkfence_zk: KazooClient, 
         watches = sum(len(watchers) for watchers in zkfence_zk._data_watchers.values())  # type: ignore[attr-defined]
         return [
             threads(), watches, len(list(Path("/dev/fd").iterdir())),
-            len(zkfence_zk.state_listeners), len(session._wakers), len(held._by_path), len(held._by_owner),  # type: ignore[attr-defined]
+            len(zkfence_zk.state_listeners), len(session.watches._subscribers), len(held._by_path), len(held._by_owner),  # type: ignore[attr-defined]
         ]  # fmt: skip
 
     await cycle(20)

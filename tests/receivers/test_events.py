@@ -83,11 +83,11 @@ def test_listener_runs_in_caller_context() -> None:
 
 
 def test_dropped_events_are_logged(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    monkeypatch.setattr(_listeners, "_MOST", 0)
+    monkeypatch.setattr(_listeners, "_MAX_QUEUED", 0)
     unsubscribe = events.listen(print)
     store = MemoryReceiver()
     store.claim("report", NEW)
-    monkeypatch.setattr(_listeners, "_MOST", 1)
+    monkeypatch.setattr(_listeners, "_MAX_QUEUED", 1)
     store.apply_stamped("report", b"", NEW.later(1))
     unsubscribe()
 

@@ -26,7 +26,7 @@ class EagerHandler(SequentialThreadingHandler):
 def test_background_task_can_finish_before_spawn_returns() -> None:
     handler, done = EagerHandler(), list[bool]()
     session = Session.of(KazooClient(handler=handler))
-    session.run_errand(lambda: done.append(True))
-    session.run_errand(lambda: done.append(True))
+    session.run_in_background(lambda: done.append(True))
+    session.run_in_background(lambda: done.append(True))
     assert handler.has_finished
     assert done == [True, True]

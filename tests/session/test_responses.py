@@ -11,20 +11,20 @@ from kazoo.protocol.connection import _CONNECTION_DROP
 import zkfence
 from zkfence import ZooKeeperFailed
 from zkfence._core._operations import Check, Children, Create, Exists, Get, Multi, Operation
-from zkfence._session._kazoo import Answers, Kazoo, SharedReply
+from zkfence._session._kazoo import BatchResponse, KazooAdapter, SharedResponseSlot
 from zkfence.testing import LocalEnsemble
 
 
 def test_failing_response_callback_does_not_stop_client(zkfence_ensemble: LocalEnsemble) -> None:
     called = threading.Semaphore(0)
 
-    def fail(answers: Answers) -> None:
+    def fail(answers: BatchResponse) -> None:
         called.release()
         raise LookupError
 
     with zkfence.connect(zkfence_ensemble.hosts) as client:
         session = client.client_id
-        kazoo = Kazoo(client, lambda event: None)
+        kazoo = KazooAdapter(client, lambda event: None)
         kazoo.send([Exists("/")], None, fail)
         assert called.acquire(timeout=60)
         client._call(_CONNECTION_DROP, None)
@@ -36,24 +36,24 @@ def test_failing_response_callback_does_not_stop_client(zkfence_ensemble: LocalE
 
 def test_empty_batch_completes_immediately() -> None:
     """A batch can be empty when no nodes remain to be checked."""
-    assert Answers(0, lambda answers: None).complete
+    assert BatchResponse(0, lambda answers: None).complete
 
 
 @pytest.mark.parametrize("operation", [Get("/"), Create("/a", b""), Multi((Check("/"),))])
 def test_mismatched_response_is_reported(operation: Operation) -> None:
     """A plain `KazooClient` mistakes the response to `add_auth` for the response to its oldest pending request."""
-    answers = Answers(1, lambda answers: None)
+    answers = BatchResponse(1, lambda answers: None)
     answers.replies[0].set(True)
-    (result,) = Kazoo(KazooClient(), lambda event: None).results([operation], answers)
+    (result,) = KazooAdapter(KazooClient(), lambda event: None).results([operation], answers)
     assert isinstance(result, ZooKeeperFailed)
     assert "use zkfence.connect()" in str(result)
 
 
 def test_mismatched_response_fails_all_sharers_of_listing() -> None:
-    first, joined = Answers(1, lambda answers: None), Answers(1, lambda answers: None)
-    first.replies[0] = shared = SharedReply(first)
+    first, joined = BatchResponse(1, lambda answers: None), BatchResponse(1, lambda answers: None)
+    first.replies[0] = shared = SharedResponseSlot(first)
     assert shared.join(joined.replies[0])
     shared.set(True)
     for answers in (first, joined):
-        (result,) = Kazoo(KazooClient(), lambda event: None).results([Children("/a", shared=True)], answers)
+        (result,) = KazooAdapter(KazooClient(), lambda event: None).results([Children("/a", shared=True)], answers)
         assert isinstance(result, ZooKeeperFailed)

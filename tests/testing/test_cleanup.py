@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from zkfence_receivers.testing import LocalRedis
-from zkfence_receivers.testing._signals import has_ended
+from zkfence_receivers.testing._signals import has_exited
 from zkfence_receivers.testing._wait import wait_until
 
 REDIS = """
@@ -67,7 +67,7 @@ def read_pids(child: subprocess.Popen[str]) -> tuple[Path, list[int]]:
 def assert_cleaned_up(workspace: Path, pids: list[int]) -> None:
     assert pids
     assert wait_until(lambda: not workspace.exists(), timeout=60.0)
-    assert wait_until(lambda: all(map(has_ended, pids)), timeout=60.0)
+    assert wait_until(lambda: all(map(has_exited, pids)), timeout=60.0)
     assert wait_until(lambda: not guards_of(workspace), timeout=60.0)
 
 
@@ -91,7 +91,7 @@ def test_normal_exit_cleans_up_before_terminating(ending: str) -> None:
     with run(REDIS + PRINT_PIDS + ORDERLY[ending]) as child:
         workspace, pids = read_pids(child)
     assert not workspace.exists()
-    assert all(map(has_ended, pids))
+    assert all(map(has_exited, pids))
     assert_cleaned_up(workspace, pids)
 
 
@@ -125,7 +125,7 @@ def test_interrupt_during_startup_cleans_up(tmp_path: Path) -> None:
         assert wait_until(lambda: pid_file.read_text().strip(), timeout=60.0)
         pid = int(pid_file.read_text())
         child.send_signal(signal.SIGINT)
-    assert wait_until(lambda: has_ended(pid), timeout=60.0)
+    assert wait_until(lambda: has_exited(pid), timeout=60.0)
     assert wait_until(lambda: not list(tmp_path.iterdir()), timeout=60.0)
 
 

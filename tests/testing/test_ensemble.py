@@ -13,7 +13,7 @@ import pytest
 
 from zkfence.testing import LocalEnsemble, LocalNode, ServerFailed
 from zkfence_receivers.testing import _server
-from zkfence_receivers.testing._signals import has_ended
+from zkfence_receivers.testing._signals import has_exited
 from zkfence_receivers.testing._wait import wait_until
 
 
@@ -180,7 +180,7 @@ def test_close_cleans_up_with_non_ascii_path(tmp_path: Path, monkeypatch: pytest
     node.pause()
     ensemble.close()
     ensemble.close()
-    assert has_ended(pid)
+    assert has_exited(pid)
     assert not workspace.exists()
     assert list(tmp_path.iterdir()) == [top]
     with pytest.raises(ServerFailed, match="was not started"):

@@ -15,7 +15,7 @@ import psycopg
 import pytest
 
 from zkfence_receivers.testing import LocalPgBouncer, LocalPostgres, ServerFailed, ServerNotFound
-from zkfence_receivers.testing._signals import children_of, has_ended
+from zkfence_receivers.testing._signals import children_of, has_exited
 from zkfence_receivers.testing._wait import wait_until
 
 SAFE = ("fsync", "full_page_writes", "synchronous_commit")
@@ -95,7 +95,7 @@ def test_acknowledged_writes_survive_kill(server: LocalPostgres) -> None:
     assert wait_until(lambda: acknowledged > 100, timeout=60.0)
     pids = [server.pid, *children_of(server.pid)]
     server.kill()
-    assert all(map(has_ended, pids))
+    assert all(map(has_exited, pids))
     writer.join()
     assert not server.running
     port = server.port
@@ -146,7 +146,7 @@ def test_any_interpreter_exit_cleans_up(ending: str) -> None:
         first, second, *pids = child.stdout.readline().split()
     assert len(pids) > 3
     assert wait_until(lambda: not Path(first).exists() and not Path(second).exists(), timeout=60.0)
-    assert wait_until(lambda: all(has_ended(int(pid)) for pid in pids), timeout=60.0)
+    assert wait_until(lambda: all(has_exited(int(pid)) for pid in pids), timeout=60.0)
 
 
 def test_missing_server_error_has_install_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ import pytest
 import redis
 
 from zkfence_receivers.testing import LocalRedis, ServerFailed, ServerNotFound, _server
-from zkfence_receivers.testing._signals import has_ended
+from zkfence_receivers.testing._signals import has_exited
 from zkfence_receivers.testing._wait import wait_until
 
 
@@ -131,7 +131,7 @@ def test_close_removes_process_and_directory() -> None:
     server.pause()
     server.close()
     server.close()
-    assert has_ended(pid)
+    assert has_exited(pid)
     assert not workspace.exists()
     assert not server.running
     with pytest.raises(ServerFailed, match="was not started"):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from zkfence_receivers.testing import LocalMoto, LocalS3, ServerFailed, ServerNotFound
-from zkfence_receivers.testing._signals import has_ended
+from zkfence_receivers.testing._signals import has_exited
 from zkfence_receivers.testing._wait import wait_until
 
 Kind = type[LocalS3] | type[LocalMoto]
@@ -25,7 +25,7 @@ def test_stores_objects_and_cleans_up(kind: Kind) -> None:
         assert client.put_object(Bucket=server.bucket, Key="key", Body=b"data")
         folder, pid, litter = server.folder, server.pid, litter_of(server.folder)
         assert server.running
-    assert has_ended(pid)
+    assert has_exited(pid)
     assert not folder.parent.exists()
     assert not any(path.exists() for path in litter)
     assert not server.running
@@ -84,7 +84,7 @@ with LocalS3() as server:
         assert any(path.exists() for path in litter)
         child.send_signal(signal.SIGKILL)
     assert wait_until(lambda: not Path(folder).parent.exists(), timeout=60.0)
-    assert wait_until(lambda: has_ended(int(pid)), timeout=60.0)
+    assert wait_until(lambda: has_exited(int(pid)), timeout=60.0)
     assert not any(path.exists() for path in litter)
 
 

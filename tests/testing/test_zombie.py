@@ -17,7 +17,7 @@ from kazoo.client import KazooClient
 
 import zkfence
 from zkfence.testing import LocalEnsemble, Zombie, ZombieError, holding, waiting
-from zkfence_receivers.testing._signals import _thread_states, has_ended
+from zkfence_receivers.testing._signals import _thread_states, has_exited
 from zkfence_receivers.testing._wait import wait_until
 
 LOCK = "reports/7 – é"
@@ -198,7 +198,7 @@ def test_pause_stops_all_threads_and_exit_resumes(sleeper: subprocess.Popen[byte
 def test_exited_process_raises_zombie_error(sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient) -> None:
     with Zombie(sleeper) as zombie:
         sleeper.kill()
-        assert wait_until(lambda: has_ended(sleeper.pid), timeout=60.0)  # exited, but not reaped yet
+        assert wait_until(lambda: has_exited(sleeper.pid), timeout=60.0)  # exited, but not reaped yet
         for attempt in (zombie.pause, zombie.resume, lambda: zombie.pause_past_session(zkfence_zk, "/")):
             with pytest.raises(ZombieError, match="exited"):
                 attempt()

@@ -34,7 +34,7 @@ class LocalGateways(LocalServer):
     def _prepare(self, binary: str) -> list[str]:
         return [binary, __file__, str(self._started().folder), str(self._ports[0])]
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         connection = http.client.HTTPConnection(LOOPBACK, self._ports[0], timeout=5)
         try:
             connection.request("GET", "/any/health")

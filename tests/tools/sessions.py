@@ -10,7 +10,7 @@ import pytest
 from kazoo.client import KazooClient
 
 from zkfence._core._operations import Create
-from zkfence._session._kazoo import Answers, Kazoo
+from zkfence._session._kazoo import BatchResponse, KazooAdapter
 
 
 def end_session(client: KazooClient, hosts: str) -> None:
@@ -21,16 +21,16 @@ def end_session(client: KazooClient, hosts: str) -> None:
     twin.close()
 
 
-def drop_next_create(kazoo: Kazoo, monkeypatch: pytest.MonkeyPatch) -> threading.Event:
+def drop_next_create(kazoo: KazooAdapter, monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     """Drop the next create, as kazoo can when a session expires. Return an event that is set once it is dropped."""
     send = kazoo.send
     lost = threading.Event()
 
-    def lose(operations: Any, acl: Any, done: Callable[[Answers], object]) -> Answers:
+    def lose(operations: Any, acl: Any, done: Callable[[BatchResponse], object]) -> BatchResponse:
         if lost.is_set() or not isinstance(operations[0], Create):
             return send(operations, acl, done)
         lost.set()
-        return Answers(len(operations), done)
+        return BatchResponse(len(operations), done)
 
     monkeypatch.setattr(kazoo, "send", lose)
     return lost

@@ -5,14 +5,14 @@ from uuid import uuid4
 from zkfence._core._epochs import find_namespace
 from zkfence._core._layout import Layout
 from zkfence._core._shared_epoch import share_epoch
-from zkfence._locks._lock import ask
+from zkfence._locks._lock import run_steps
 from zkfence._session._session import Session
 
 
 def lose_race_for_epoch(client, path):
     """Switch the client to a shared epoch for new locks, and return that epoch."""
     session, layout = Session.of(client), Layout(path)
-    namespace = ask(session, find_namespace, layout, session, lambda: uuid4().hex)
+    namespace = run_steps(session, find_namespace, layout, session, lambda: uuid4().hex)
     namespace.shared = None
-    ask(session, share_epoch, layout, layout.lock(uuid4().hex), namespace)
+    run_steps(session, share_epoch, layout, layout.lock(uuid4().hex), namespace)
     return namespace.shared.epoch

@@ -22,7 +22,7 @@ from .._core._lock_nodes import LockNodes, Place, read_lock_nodes
 from .._core._repair import list_lock_nodes, survey
 from .._core._tidy import Dates, leave_date, remove_idle
 from .._errors import LockError, RepairRefused
-from .._locks._lock import ask
+from .._locks._lock import run_steps
 from .._session._session import Session
 from ._repair import Progress, audit, in_batches, name_of, no_progress
 
@@ -65,7 +65,7 @@ def overview(
             queues[name] = queue
     slots = {path for name, queue in queues.items() for path in slots_of(layout, name, queue)}
     queues = {name: queue for name, queue in queues.items() if layout.lock(name) not in slots}
-    holders = ask(session, list_holders, layout, queues)
+    holders = run_steps(session, list_holders, layout, queues)
     in_use = [LockInUse(name, holders[name], len(queue) - len(holders[name])) for name, queue in queues.items()]
     in_use.sort(key=lambda lock: (-lock.waiting, min((held_since(each) for each in lock.holders), default=time())))
     return Overview(names, denied, in_use)
@@ -76,14 +76,14 @@ def held_since(holder: Contender) -> float:
     return holder.since if holder.held_since is None else holder.held_since
 
 
-def line_of(client: KazooClient, lock_name: str, *, namespace: str | None = None) -> Sequence[Contender]:
+def contenders_of(client: KazooClient, lock_name: str, *, namespace: str | None = None) -> Sequence[Contender]:
     """Return the holders and waiters of a lock of any kind, in queue order.
 
     The name of a semaphore slot, as shown in messages, refers to its semaphore. Raises `NotConnected` or `InvalidName`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     name = _name_in_use(session, layout, lock_name)
-    return ask(session, list_contenders, layout, name)
+    return run_steps(session, list_contenders, layout, name)
 
 
 def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace: str | None = None) -> Contender:
@@ -96,8 +96,8 @@ def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace:
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     name = _name_in_use(session, layout, lock_name)
-    holder = holder_with(ask(session, list_contenders, layout, name), name, expect)
-    ask(session, evict, layout, name, expect)
+    holder = holder_with(run_steps(session, list_contenders, layout, name), name, expect)
+    run_steps(session, evict, layout, name, expect)
     audit("lock %r of namespace %s was revoked from %s", name, layout.namespace, holder.described)
     return holder
 
@@ -118,12 +118,12 @@ def is_current(client: KazooClient, stamp: Stamp, *, namespace: str | None = Non
             f"stamp must be a Stamp, such as Stamp.from_headers(request.headers), got {type(stamp).__name__}"
         )
     session = _session_of(client)
-    return ask(session, is_stamp_current, Layout(namespace_of(client, namespace)), stamp)
+    return run_steps(session, is_stamp_current, Layout(namespace_of(client, namespace)), stamp)
 
 
 def _name_in_use(session: Session, layout: Layout, lock_name: str) -> str:
     check_name(lock_name, "lock")
-    return ask(session, holding_name, layout, lock_name)
+    return run_steps(session, holding_name, layout, lock_name)
 
 
 def holder_with(queue: Sequence[Contender], lock_name: str, expect: Token) -> Contender:
@@ -159,7 +159,7 @@ class IdleLocks:
 
 
 @dataclass(frozen=True, slots=True)
-class Tidied:
+class TidyResult:
     """The result of `tidy`: the number of locks ``removed``, and errors by lock name. Other locks were used again."""
 
     removed: int
@@ -201,7 +201,7 @@ def find_idle(
     return IdleLocks(layout.namespace, names, unused, last, undated, oldest, unreadable)
 
 
-def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_progress) -> Tidied:
+def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_progress) -> TidyResult:
     """Remove the locks that `find_idle` found, unless they were used since. Workers can keep running.
 
     A removed lock is recreated on its next use, with higher tokens, which consumes one of the namespace's 2**32 epochs.
@@ -211,19 +211,19 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
     """
     session, layout = _session_of(client), Layout(found.namespace)
     if found.oldest_undated is not None:
-        ask(session, leave_date, layout.lock(found.oldest_undated))
+        run_steps(session, leave_date, layout.lock(found.oldest_undated))
     removed = 0
     refused: dict[str, LockError] = {}
     try:
         for batch in in_batches(found.lock_names, on_progress):
             names = {layout.lock(name): name for name in batch}
-            results = ask(session, remove_idle, layout, list(names), found.last)
+            results = run_steps(session, remove_idle, layout, list(names), found.last)
             refused |= {names[path]: error for path, error in results.items() if error is not None}
             removed += sum(error is None for error in results.values())
     finally:
         if removed:
             audit("namespace %s, unused locks removed: %d", layout.namespace, removed)
-    return Tidied(removed, refused)
+    return TidyResult(removed, refused)
 
 
 # --- helpers ---------------------------------------------------------------------------------------------------------
@@ -233,11 +233,11 @@ def _read_locks(
     session: Session, layout: Layout, pattern: str, on_progress: Progress
 ) -> Iterator[tuple[str, LockNodes | Exception]]:
     """Yield the locks whose names match the pattern. Only one batch of them is in memory at a time."""
-    if ask(session, survey, layout) is None:
+    if run_steps(session, survey, layout) is None:
         return
-    nodes = [node for node in ask(session, list_lock_nodes, layout) if fnmatchcase(name_of(node), pattern)]
+    nodes = [node for node in run_steps(session, list_lock_nodes, layout) if fnmatchcase(name_of(node), pattern)]
     for batch in in_batches(nodes, on_progress):
-        locks = ask(session, read_lock_nodes, [f"{layout.locks}/{node}" for node in batch])
+        locks = run_steps(session, read_lock_nodes, [f"{layout.locks}/{node}" for node in batch])
         yield from zip(map(name_of, batch), locks.values(), strict=True)
 
 

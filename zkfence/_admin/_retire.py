@@ -13,7 +13,7 @@ from zkfence_receivers.words import InvalidName, Token, check_name
 from .._config._settings import namespace_of
 from .._core._floor import find_floor
 from .._core._layout import Layout
-from .._locks._lock import ask
+from .._locks._lock import run_steps
 from .._session._session import Session
 from ._repair import name_of
 
@@ -83,7 +83,7 @@ def retire(
     store._check_retirement(all_upgraded=all_upgraded or dry_run)
     session, layout = Session.of(client), Layout(namespace_of(client, namespace))
     session.check_usable("")
-    found = ask(session, find_floor, layout, prefix, on_locks, estimate=dry_run)
+    found = run_steps(session, find_floor, layout, prefix, on_locks, estimate=dry_run)
     stored_prefix, floor = f"{found.namespace_id}/{prefix}", Token.of(found.epoch, 0)
     if dry_run:
         floor = max(floor, store._floors().get(stored_prefix, floor))

@@ -32,7 +32,7 @@ from kazoo.protocol.states import KazooState, KeeperState
 
 from .._logging import flush_log, get_logger, in_background
 from ._compat import incompatibilities
-from ._connection import Connection, StoppableConnection
+from ._connection import BatchingConnection, StoppableConnection
 from ._credentials import CredentialReloader
 from ._handler import Handler
 from ._hosts import read_hosts
@@ -48,7 +48,7 @@ _GRACE_AT_EXIT: Final = 1.0  # seconds, shared by all clients, at process exit
 # For these requests, kazoo creates an internal result whose callback completes the user's result.
 _WRAPPED: Final = (Create, Create2, Sync)
 
-_REFUSALS: Final[dict[str, Callable[[], Exception]]] = {
+_ERRORS_BY_STATE: Final[dict[str, Callable[[], Exception]]] = {
     KeeperState.AUTH_FAILED: AuthFailedError,
     KeeperState.CLOSED: lambda: ConnectionClosedError("Connection has been closed"),
     KeeperState.EXPIRED_SESSION: SessionExpiredError,
@@ -90,7 +90,7 @@ class Client(KazooClient):
 
     def _make_connection(self) -> None:
         retry = self._conn_retry.copy()
-        kind = Connection if self._has_own_loop else StoppableConnection
+        kind = BatchingConnection if self._has_own_loop else StoppableConnection
         self._connection: StoppableConnection = kind(self, retry, self.logger, self._sasl_options)
         track_negotiation(self, self._negotiation)
 
@@ -174,14 +174,14 @@ class Client(KazooClient):
 
     def call_all(self, calls: Sequence[tuple[Any, Any]]) -> bool:
         """Queue several (request, result) pairs to be sent together. Return whether they were accepted."""
-        make_error = _REFUSALS.get(self._state)
+        make_error = _ERRORS_BY_STATE.get(self._state)
         if make_error is None:
             try:
                 self._queue.extend(calls)
             finally:
                 if not self._send_now() and not self._wake_connection(len(calls)):
-                    _fail_calls(calls, _REFUSALS[KeeperState.CLOSED])
-            make_error = _REFUSALS.get(self._state)
+                    _fail_calls(calls, _ERRORS_BY_STATE[KeeperState.CLOSED])
+            make_error = _ERRORS_BY_STATE.get(self._state)
             if make_error is None:
                 return True
             for call in calls:  # the state has just changed, and kazoo may already have failed the queued requests
@@ -192,7 +192,7 @@ class Client(KazooClient):
 
     def _send_now(self) -> bool:
         connection = self._connection
-        return isinstance(connection, Connection) and connection.send_now()
+        return isinstance(connection, BatchingConnection) and connection.send_now()
 
     def _wake_connection(self, requests: int = 1) -> bool:
         """Wake the connection thread, with one byte per request for kazoo's own loop. Return whether that worked."""
@@ -212,7 +212,7 @@ class Client(KazooClient):
         """
         connection = self._connection
         connection.is_holding = is_holding
-        if isinstance(connection, Connection):
+        if isinstance(connection, BatchingConnection):
             connection.on_response = on_response
         return self._has_own_loop
 

@@ -105,7 +105,7 @@ class StoppableConnection(SearchingConnection):
                 self._failed(host, port, error.__cause__)
                 raise error.__cause__ from None
             raise
-        self._outage.ends(f"{host}:{port}")
+        self._outage.finish(f"{host}:{port}")
         return timeouts
 
     def _connect_or_end_session(self, host: str, hostip: str, port: int) -> tuple[float, float]:
@@ -120,10 +120,10 @@ class StoppableConnection(SearchingConnection):
     def _failed(self, host: str, port: int, error: Exception) -> None:
         super()._failed(host, port, error)
         is_tls_error = isinstance(error.__context__, SSLError) and not isinstance(error.__context__, SSLEOFError)
-        self._outage.goes_on(f"{host}:{port}: {error}", is_tls_error=is_tls_error)
+        self._outage.record_failure(f"{host}:{port}: {error}", is_tls_error=is_tls_error)
 
 
-class Connection(StoppableConnection):
+class BatchingConnection(StoppableConnection):
     """A kazoo connection whose I/O loop batches requests and responses.
 
     kazoo still handles connecting, authentication, states, retries and most responses. Its loop sends one request per
@@ -184,7 +184,7 @@ class Connection(StoppableConnection):
         try:
             return self._loop(read_timeout)
         except (ConnectionDropped, OSError) as error:
-            self._outage.goes_on(str(error))
+            self._outage.record_failure(str(error))
             raise
         finally:
             with self._sending:  # wait for send_now() to finish before kazoo fails the pending requests
@@ -192,7 +192,7 @@ class Connection(StoppableConnection):
 
     def _loop(self, read_timeout: float) -> object:
         client, sock, wakeup = self.client, self._socket, self._read_sock
-        frames, timer = Frames(), PingTimer(read_timeout, time.monotonic(), read_only=bool(self._ro_mode))
+        frames, timer = FrameDecoder(), PingTimer(read_timeout, time.monotonic(), read_only=bool(self._ro_mode))
         poller = new_poller()
         poller.register(wakeup, select.POLLIN)
         woken = (wakeup.fileno(), select.POLLIN)
@@ -234,21 +234,21 @@ class Connection(StoppableConnection):
         if sent_at is not None and not self._ro_mode:
             timer.sent(sent_at)
 
-    def _receive(self, sock: BufferedSocket, frames: Frames, timer: PingTimer) -> bool:
+    def _receive(self, sock: BufferedSocket, frames: FrameDecoder, timer: PingTimer) -> bool:
         """Read and handle the available input. Return whether the session was closed."""
         while (chunk := sock.receive()) is not None:
             if not chunk:
                 raise ConnectionDropped("socket connection broken")
-            if self._handle_messages(*frames.find(chunk)) == CLOSE_RESPONSE:
+            if self._handle_messages(*frames.feed(chunk)) == CLOSE_RESPONSE:
                 return True
-            timer.heard(time.monotonic(), owing=bool(self.client._pending) or self.ping_outstanding.is_set())
+            timer.received(time.monotonic(), has_pending=bool(self.client._pending) or self.ping_outstanding.is_set())
             if not sock.has_input:
                 break
         return False
 
     def _ping(self, timer: PingTimer, now: float) -> None:
         """Send a ping, or raise ConnectionDropped if the server has timed out."""
-        if timer.gone(now):
+        if timer.timed_out(now):
             self.ping_outstanding.clear()
             raise ConnectionDropped("outstanding heartbeat ping not received")
         with self._sending:
@@ -371,7 +371,7 @@ class PingTimer:
         self._ping_at = self.due = now + self._interval
         """``due`` is the latest time at which the timer must be checked again."""
 
-    def gone(self, now: float) -> bool:
+    def timed_out(self, now: float) -> bool:
         """Return whether the server has timed out, provided that all input up to ``now`` has been read."""
         if self._pending_since is None:
             return False
@@ -386,10 +386,10 @@ class PingTimer:
             self._pending_since = now
         self.due = min(self._ping_at, self._pending_since + self._read_timeout)
 
-    def heard(self, now: float, *, owing: bool) -> None:
+    def received(self, now: float, *, has_pending: bool) -> None:
         """Record that data was received. ``has_pending`` is true if more responses are expected."""
         self._pinged = False
-        self._pending_since = now if owing else None
+        self._pending_since = now if has_pending else None
         self.due = self._ping_at = self._sent_at + self._interval
 
 
@@ -397,7 +397,7 @@ _LENGTH: Final = struct.Struct("!i")
 _MIN_LENGTH: Final = 16  # size of a reply header: xid, zxid, err
 
 
-class Frames:
+class FrameDecoder:
     """Splits a byte stream into messages, each prefixed with a four-byte length."""
 
     def __init__(self) -> None:
@@ -405,7 +405,7 @@ class Frames:
         self._size = 0  # total bytes buffered
         self._needed = _LENGTH.size  # bytes required before parsing can continue
 
-    def find(self, chunk: bytes) -> tuple[bytes, list[int]]:
+    def feed(self, chunk: bytes) -> tuple[bytes, list[int]]:
         """Add a chunk. Return the buffered data and the offsets of its complete messages, after their length prefixes.
 
         The chunks of a large message are joined only once. Raises ConnectionDropped for an invalid length.

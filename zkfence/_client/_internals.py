@@ -51,7 +51,7 @@ def xid_listener(client: KazooClient) -> Callable[[str], None]:
     return on_state_change
 
 
-def nudge(client: KazooClient) -> None:
+def wake_connection(client: KazooClient) -> None:
     """Make the client check its queue.
 
     kazoo wakes its connection with one byte per request. A Ctrl-C between the requests and their bytes would leave

@@ -18,7 +18,7 @@ from ._session_timeout import session_timeout_of
 _log: Final = get_logger()
 _LOG_INTERVAL: Final = 60.0  # seconds between log messages during an outage
 _QUIET_PERIOD: Final = 5.0  # seconds after a logged outage during which a new one is not logged
-PATIENCE: Final = 4 / 3  # session timeouts without a connection, as in the Java client
+ABANDON_AFTER: Final = 4 / 3  # session timeouts without a connection, as in the Java client
 
 
 class Outage:
@@ -41,7 +41,7 @@ class Outage:
             if not self._client._session_id:  # at startup, the caller gets an exception instead
                 self._next_log_at = self._since + _LOG_INTERVAL
 
-    def goes_on(self, reason: str, *, is_tls_error: bool = False) -> None:
+    def record_failure(self, reason: str, *, is_tls_error: bool = False) -> None:
         """Record a lost connection or failed attempt. TLS errors are rarely transient, so the first is logged early."""
         self.start()
         is_urgent = is_tls_error and not self._has_tls_error and bool(self._client._session_id)
@@ -52,7 +52,7 @@ class Outage:
             duration = f" for {self.seconds:.0f} s" if self.seconds >= 1 else ""
             self._client.logger.warning("no connection to ZooKeeper%s: %s", duration, reason)
 
-    def ends(self, server: str) -> None:
+    def finish(self, server: str) -> None:
         self._next_log_at = time.monotonic() + _QUIET_PERIOD if self._is_logged else -math.inf
         if self._is_logged:
             self._client.logger.warning("reconnected to ZooKeeper after %.0f s: %s", self.seconds, server)
@@ -62,7 +62,7 @@ class Outage:
     def outlasts_session(self) -> bool:
         """Whether the outage is too long for any grant to remain valid, even if the session still exists."""
         client = self._client
-        return bool(client._session_id) and self.seconds > session_timeout_of(client, None).seconds * PATIENCE
+        return bool(client._session_id) and self.seconds > session_timeout_of(client, None).seconds * ABANDON_AFTER
 
 
 def abandon_session(connection: ConnectionHandler, host: str, address: tuple[str, int]) -> None:

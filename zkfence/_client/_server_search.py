@@ -18,10 +18,10 @@ from ._handler import Handler
 from ._session_timeout import session_timeout_of
 from ._socket import Stopped
 
-_PATIENCE: Final = 3.0  # seconds; allows for a lost packet, which is retransmitted after one second
+_INITIAL_TIMEOUT: Final = 3.0  # seconds; allows for a lost packet, which is retransmitted after one second
 _HOLDING_SHARE: Final = 1 / 12  # of the session timeout, so that three attempts fit into the last quarter of a lease
 _HOLDING_MIN_TIMEOUT: Final = 0.5  # seconds
-_HANDSHAKES: Final = 3  # a slow link gets this multiple of its last handshake time
+_HANDSHAKE_FACTOR: Final = 3  # a slow link gets this multiple of its last handshake time
 _PROBE_TIMEOUT: Final = 1.0  # seconds for which the search for a writable server may delay reads
 
 
@@ -44,16 +44,16 @@ class SearchingConnection(ConnectionHandler):
     start_timeout = math.inf  # seconds that start() waits for the first connection
     has_choice = False  # there is more than one address
     pinned_ip = ""  # used instead of DNS; TLS and Kerberos still see the host name
-    _give_up_at = 0.0
+    _attempt_deadline = 0.0
     _last: ServerAddress | None = None
     _writable: ServerAddress | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._max_timeout = math.inf
-        self._patience = _PATIENCE
+        self._base_timeout = _INITIAL_TIMEOUT
         self._handshake = 0.0  # seconds that the last successful attempt took
-        self._silent: set[ServerAddress] = set()  # timed out since the last connection
+        self._timed_out: set[ServerAddress] = set()  # timed out since the last connection
         self.is_holding: Callable[[], bool] = lambda: False
         self._dns_cache: dict[tuple[str, int], list[ServerAddress]] = {}
         self.failures: Final[dict[str, Exception]] = {}  # last error per server since the last connection
@@ -71,7 +71,7 @@ class SearchingConnection(ConnectionHandler):
         self.has_choice = len(targets) > 1
         available = min(session_timeout_of(self.client, None).seconds, self.start_timeout)
         self._max_timeout = available / max(len(targets), 1)
-        self._patience = min(self._patience, self._max_timeout)
+        self._base_timeout = min(self._base_timeout, self._max_timeout)
         return targets
 
     def _resolve(self) -> tuple[list[ServerAddress], list[tuple[str, int, Exception]]]:
@@ -97,19 +97,19 @@ class SearchingConnection(ConnectionHandler):
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
         self._last = ServerAddress(host, hostip, port)
         started, attempt_timeout = time.monotonic(), self._attempt_timeout()
-        self._give_up_at = started + attempt_timeout
+        self._attempt_deadline = started + attempt_timeout
         self.handler.expect((hostip, port), host, attempt_timeout)
         try:
             timeouts = super()._connect(host, hostip, port)
         except Exception as error:
-            if time.monotonic() >= self._give_up_at:  # only a timeout justifies more time for the next attempt
-                self._patience = min(2 * self._patience, self._max_timeout)
-                self._silent.add(self._last)
+            if time.monotonic() >= self._attempt_deadline:  # only a timeout justifies more time for the next attempt
+                self._base_timeout = min(2 * self._base_timeout, self._max_timeout)
+                self._timed_out.add(self._last)
             self._failed(host, port, error)
             raise
-        self._patience = min(_PATIENCE, self._max_timeout)
+        self._base_timeout = min(_INITIAL_TIMEOUT, self._max_timeout)
         self._handshake = time.monotonic() - started
-        self._silent.clear()
+        self._timed_out.clear()
         self.failures.clear()
         return timeouts
 
@@ -119,14 +119,14 @@ class SearchingConnection(ConnectionHandler):
         It grows with each server that times out: one is probably hung, but several are more likely overloaded.
         """
         if not (self.has_choice and self.is_holding()):
-            return self._patience
+            return self._base_timeout
         share = session_timeout_of(self.client, None).seconds * _HOLDING_SHARE
-        short = max(share, _HOLDING_MIN_TIMEOUT, self._handshake * _HANDSHAKES)
-        return min(self._patience, short * max(len(self._silent), 1))
+        short = max(share, _HOLDING_MIN_TIMEOUT, self._handshake * _HANDSHAKE_FACTOR)
+        return min(self._base_timeout, short * max(len(self._timed_out), 1))
 
     def _invoke(self, timeout: float, request: Any, xid: int | None = None) -> Any:
         if isinstance(request, Connect):
-            timeout = max(self._give_up_at - time.monotonic(), 0)
+            timeout = max(self._attempt_deadline - time.monotonic(), 0)
         return super()._invoke(timeout, request, xid)
 
     def _failed(self, host: str, port: int, error: Exception) -> None:

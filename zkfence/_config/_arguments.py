@@ -13,7 +13,7 @@ _TTL_HINT: Final = "a lock is held until it is released or its session expires: 
 _PERMITS_HINT: Final = "to allow several holders, use FencedSemaphore(…, permits=3)"
 
 # Hints for arguments of the locks in kazoo, redis-py, etcd and the standard library.
-OF_OTHER_LOCKS: Final = {
+LOCK_ARGUMENT_HINTS: Final = {
     "timeout": _TIMEOUT_HINT,
     "blocking_timeout": _TIMEOUT_HINT,
     "blocking": "use lock.acquire() to wait, or lock.try_acquire() to return immediately",

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import urllib3
 from urllib3.exceptions import ClosedPoolError, HTTPError
 
-from zkfence_receivers._shared._http_connections import open_connections
+from zkfence_receivers._shared._http_connections import create_pool
 
 from .._errors import AccessDenied, LockError, NotConnected
 from .._logging import get_logger
@@ -96,7 +96,7 @@ class EtcdClient:
         self._leases: dict[str, Callable[[str], None]] = {}  # the loss callback of each lease, by id
         self.held: dict[str, Thread] = {}  # the acquiring thread of each grant, by key
         self._connections = [
-            open_connections(host, port, (self._tls or ssl.create_default_context()) if secure else None)
+            create_pool(host, port, (self._tls or ssl.create_default_context()) if secure else None)
             for secure, host, port in self._endpoints
         ]
         self._owner = os.getpid()

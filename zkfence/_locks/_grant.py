@@ -10,7 +10,7 @@ from .._core._downgrade import downgrade
 from .._core._operations import SessionLost
 from .._errors import LockLost
 from .._session._driver import DeadlinePassed, Driver, leave_later, leave_now
-from .._session._holding import NO_RESPONSE_REASON, State
+from .._session._holding import NO_RESPONSE_REASON, HoldingState
 from ._grant_base import GrantBase
 from ._grant_common import BlockingGrant
 
@@ -52,7 +52,7 @@ class Grant(GrantBase, BlockingGrant):
                 if first:
                     self._lost = event
             if first:
-                self._holding.when_lost(event.set)
+                self._holding.add_loss_listener(event.set)
         assert self._lost is not None
         return self._lost
 
@@ -61,8 +61,10 @@ class Grant(GrantBase, BlockingGrant):
 
         The callback may release, acquire and call ZooKeeper. It is not called for a grant that was released first.
         """
-        was_lost = self._holding.state is State.LOST  # a loss that preceded the release still triggers the callback
-        self._holding.when_lost(lambda: self._start(callback) if was_lost or not self._is_released else None)
+        was_lost = (
+            self._holding.state is HoldingState.LOST
+        )  # a loss that preceded the release still triggers the callback
+        self._holding.add_loss_listener(lambda: self._start(callback) if was_lost or not self._is_released else None)
 
     def release(self) -> None:
         """Release the lock, waiting up to one session timeout for confirmation.
@@ -76,7 +78,7 @@ class Grant(GrantBase, BlockingGrant):
             if os.getpid() != session.pid or self._is_released:
                 return
             self._is_released = True
-            if holding.give_back(self):
+            if holding.remove_handle(self):
                 holding.drop()
                 leave_now(session, holding.attempts)
         except BaseException:  # e.g. KeyboardInterrupt at any line above
@@ -101,10 +103,10 @@ class Grant(GrantBase, BlockingGrant):
                 driver.run(downgrade(holding.granted.attempt, session))
                 holding.resume(is_certain=not driver.woken)
             reader = Grant(holding, raises_if_lost=self._raises_if_lost)
-            holding.give_back(self)
+            holding.remove_handle(self)
             return reader
         except BaseException as error:
-            holding.give_back(self)
+            holding.remove_handle(self)
             holding.drop()
             leave_later(session, holding.attempts)
             if isinstance(error, SessionLost | DeadlinePassed):

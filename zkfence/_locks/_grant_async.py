@@ -17,7 +17,7 @@ from .._errors import LockLost
 from .._logging import get_logger
 from .._session._driver import DeadlinePassed, leave_later
 from .._session._driver_async import Driver, leave_now
-from .._session._holding import NO_RESPONSE_REASON, Holding, State
+from .._session._holding import NO_RESPONSE_REASON, Holding, HoldingState
 from ._grant_base import GrantBase
 
 _log: Final = get_logger()
@@ -62,8 +62,8 @@ class Grant(GrantBase):
         """An event that is set when the node is deleted, the session expires or the local deadline is about to pass."""
         if self._lost is None:
             self._lost = event = asyncio.Event()
-            self._holding.when_lost(lambda: self._on_loop(event.set))
-            if self._holding.state is State.LOST:
+            self._holding.add_loss_listener(lambda: self._on_loop(event.set))
+            if self._holding.state is HoldingState.LOST:
                 event.set()
         return self._lost
 
@@ -74,13 +74,15 @@ class Grant(GrantBase):
         released first.
         """
         context = contextvars.copy_context()
-        was_lost = self._holding.state is State.LOST  # a loss that preceded the release still triggers the callback
+        was_lost = (
+            self._holding.state is HoldingState.LOST
+        )  # a loss that preceded the release still triggers the callback
 
         def lost() -> None:
             if was_lost or not self._is_released:
                 self._on_loop(lambda: self._start(callback), context)
 
-        self._holding.when_lost(lost)
+        self._holding.add_loss_listener(lost)
 
     async def release(self) -> None:
         """Release the lock, waiting up to one session timeout for confirmation.
@@ -94,7 +96,7 @@ class Grant(GrantBase):
             if os.getpid() != session.pid or self._is_released:
                 return
             self._is_released = True
-            if holding.give_back(self):
+            if holding.remove_handle(self):
                 holding.drop()
                 await leave_now(session, holding.attempts)
         except BaseException:  # cancellation while waiting, or KeyboardInterrupt at any line above
@@ -119,10 +121,10 @@ class Grant(GrantBase):
                 await driver.run(downgrade(holding.granted.attempt, session))
                 holding.resume(is_certain=not driver.woken)
             reader = Grant(holding, raises_if_lost=self._raises_if_lost)
-            holding.give_back(self)
+            holding.remove_handle(self)
             return reader
         except BaseException as error:
-            holding.give_back(self)
+            holding.remove_handle(self)
             holding.drop()
             leave_later(session, holding.attempts)
             if isinstance(error, SessionLost | DeadlinePassed):

@@ -16,12 +16,12 @@ from .._core._layout import contender_name
 from .._errors import GrantReleased, LockLost
 from .._logging import get_logger
 from .._session._driver import Driver, leave_later
-from .._session._holding import Holding, State
+from .._session._holding import Holding, HoldingState
 from .._session._session import Session
 from ._grant_common import CommonGrant
 
 _log: Final = get_logger()
-_PATIENCE: Final = 5.0  # seconds; limits how long a rejected claim is delayed
+_DIAGNOSIS_TIMEOUT: Final = 5.0  # seconds; limits how long a rejected claim is delayed
 
 
 class GrantBase(CommonGrant):
@@ -69,7 +69,7 @@ class GrantBase(CommonGrant):
         return f"{attempt.counter}/{contender_name(attempt.kind.prefix, self.token.sequence)}"
 
     def __repr__(self) -> str:
-        state = State.RELEASED if self._is_released else self._holding.state
+        state = HoldingState.RELEASED if self._is_released else self._holding.state
         return f"<Grant of {self.lock_name!r}, token {self.token.dotted}, {state.name.lower()}>"
 
     def __del__(self) -> None:
@@ -78,7 +78,7 @@ class GrantBase(CommonGrant):
             return
         holding = self._holding
         session = holding.session
-        if holding.state is not State.HELD or os.getpid() != session.pid or session.closed:
+        if holding.state is not HoldingState.HELD or os.getpid() != session.pid or session.closed:
             return
         warnings.warn(
             f"{self!r} was dropped without a release: the lock stays held until its client is closed",
@@ -92,7 +92,7 @@ class GrantBase(CommonGrant):
         if os.getpid() != holding.session.pid:
             return
         self._is_released = True
-        if holding.give_back(self):
+        if holding.remove_handle(self):
             holding.drop()
             leave_later(holding.session, holding.attempts)
 
@@ -100,7 +100,7 @@ class GrantBase(CommonGrant):
         holding = self._holding
         if not self._raises_if_lost or error is not None or os.getpid() != holding.session.pid:
             return None
-        return LockLost(self.lock_name, holding.reason) if holding.refresh_state() is State.LOST else None
+        return LockLost(self.lock_name, holding.reason) if holding.refresh_state() is HoldingState.LOST else None
 
     def check(self) -> None:
         """Raise `LockLost`, `GrantReleased` or `ForkedError` if the grant is known to be invalid.
@@ -176,7 +176,7 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
     may have raised the mark. Only interrupts propagate: if the check fails or times out, ``error`` is returned.
     """
     session, attempt = holding.session, holding.granted.attempt
-    if os.getpid() != session.pid or holding.state is not State.HELD:
+    if os.getpid() != session.pid or holding.state is not HoldingState.HELD:
         return error
     if error.stamp.holder != attempt.guid or error.stamp.mode is not Mode.WRITE:
         return error
@@ -185,7 +185,7 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
         return error
     steps = is_surely_held(attempt.path, attempt.czxid, attempt.session_id, session)
     try:
-        with Driver(session, session.now() + min(_PATIENCE, session.session_timeout)) as driver:
+        with Driver(session, session.now() + min(_DIAGNOSIS_TIMEOUT, session.session_timeout)) as driver:
             if not driver.run(steps):
                 return error
     except Exception:

@@ -17,7 +17,7 @@ from .._core._operations import SessionLost, Steps
 from .._errors import LockCancelled, LockTimeout, NotConnected
 from .._session._driver import DeadlinePassed, Driver, T, leave_later, leave_now
 from .._session._holder_lookup import HolderLookup
-from .._session._holding import State
+from .._session._holding import HoldingState
 from .._session._inherited_acl import with_acl
 from .._session._session import Session
 from ._grant import Grant
@@ -29,7 +29,7 @@ P = ParamSpec("P")
 _acquiring: Final[dict[Driver, _Lock]] = {}
 
 
-def ask(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
+def run_steps(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
     """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
         try:
@@ -101,7 +101,7 @@ class _Lock(LockBase):
 
     def _query(self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
         self._session.check_usable(self.name)
-        return ask(self._session, make_steps, self._layout, self.name)
+        return run_steps(self._session, make_steps, self._layout, self.name)
 
     def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
         """Acquire the lock. Return ``None`` only if it is busy and ``wait`` is false."""
@@ -110,10 +110,10 @@ class _Lock(LockBase):
         deadline = self._deadline(timeout, lookup)
         session.check_usable(self.name)
         owner = current_owner(session.client.handler)
-        existing = self._again(owner, wait=wait)
+        existing = self._reentrant_holding(owner, wait=wait)
         if existing is not None:
             grant = Grant(existing, raises_if_lost=self._raises_if_lost)
-            if existing.state is State.HELD:
+            if existing.state is HoldingState.HELD:
                 return grant
             grant.release()  # the lock was just lost, or released by another thread
         procedure = self._new_procedure(wait=wait)

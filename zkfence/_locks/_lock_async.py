@@ -22,7 +22,7 @@ from .._errors import LockTimeout, NotConnected
 from .._session._driver import DeadlinePassed, leave_later
 from .._session._driver_async import Driver, leave_now
 from .._session._holder_lookup import HolderLookup
-from .._session._holding import State
+from .._session._holding import HoldingState
 from .._session._inherited_acl import with_acl
 from .._session._session import Session
 from ._grant_async import Grant
@@ -32,7 +32,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def ask(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
+async def run_steps(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
     """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
         generator = steps(*arguments, **options)
@@ -92,7 +92,7 @@ class _Lock(LockBase):
 
     async def _query(self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
         self._session.check_usable(self.name)
-        return await ask(self._session, make_steps, self._layout, self.name)
+        return await run_steps(self._session, make_steps, self._layout, self.name)
 
     async def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
         """Acquire the lock within ``timeout``, counted from ``since`` if the lock is part of a set."""
@@ -112,10 +112,10 @@ class _Lock(LockBase):
         deadline = self._deadline(timeout, lookup)
         session.check_usable(self.name)
         owner = current_task()
-        existing = self._again(owner, wait=wait)
+        existing = self._reentrant_holding(owner, wait=wait)
         if existing is not None:
             grant = Grant(existing, raises_if_lost=self._raises_if_lost)
-            if existing.state is State.HELD:
+            if existing.state is HoldingState.HELD:
                 return grant
             await grant.release()  # the lock was just lost, or released on another event loop
         procedure = self._new_procedure(wait=wait)

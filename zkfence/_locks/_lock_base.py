@@ -24,7 +24,7 @@ from zkfence_receivers._shared._durations import Duration, seconds
 from zkfence_receivers._shared._settings_text import boolean
 from zkfence_receivers.words import Mode, check_name
 
-from .._config._arguments import OF_OTHER_LOCKS, arguments_of, check_arguments
+from .._config._arguments import LOCK_ARGUMENT_HINTS, arguments_of, check_arguments
 from .._config._settings import namespace_of
 from .._core._acquire import Acquisition, Procedure
 from .._core._attempt import Attempt
@@ -37,7 +37,7 @@ from .._session._acl import check_acl, warn_if_exposed
 from .._session._driver import leave_later
 from .._session._held_locks import HeldLocks
 from .._session._holder_lookup import HolderLookup
-from .._session._holding import Holding, State
+from .._session._holding import Holding, HoldingState
 from .._session._inherited_acl import AclSource, InheritedAcl, may_write_own
 from .._session._lock_events import LockEvents
 from .._session._session import Session
@@ -75,7 +75,7 @@ def _explains_unknown_arguments(init: F) -> F:
     @wraps(init)
     def checked(self: object, *arguments: object, **options: object) -> None:
         if options:
-            check_arguments(f"{type(self).__name__}()", options, arguments_of(init), OF_OTHER_LOCKS)
+            check_arguments(f"{type(self).__name__}()", options, arguments_of(init), LOCK_ARGUMENT_HINTS)
         init(self, *arguments, **options)
 
     return cast(F, checked)
@@ -196,11 +196,13 @@ class LockBase:
             explicit = None if isinstance(self._acl, InheritedAcl) else self._acl or self._session.client.default_acl
             warn_if_exposed(self._session.client, self._layout, explicit)
 
-    def _again(self, owner: object, *, wait: bool) -> Holding | None:
+    def _reentrant_holding(self, owner: object, *, wait: bool) -> Holding | None:
         """Return the owner's holding if reentrant. Raise `WouldDeadlock` if the owner would wait for itself."""
         held = []
         for holding in self._held.by(owner, self._lock_path):
-            if holding.refresh_state() is State.LOST:  # the session may still be alive, so its node could block us
+            if (
+                holding.refresh_state() is HoldingState.LOST
+            ):  # the session may still be alive, so its node could block us
                 holding.drop()
                 leave_later(self._session, holding.attempts)
             else:

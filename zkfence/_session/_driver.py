@@ -35,7 +35,7 @@ from .._core._release import leave, leave_all
 from .._errors import LockError, NotConnected
 from .._logging import get_logger
 from ._inherited_acl import AclSource
-from ._kazoo import Answers, AutoResetEvent, is_from_leader
+from ._kazoo import AutoResetEvent, BatchResponse, is_from_leader
 from ._session import Session
 
 _JITTER: Final = 0.004  # seconds; doubles with each attempt
@@ -49,7 +49,7 @@ class DeadlinePassed(Exception):
 class WaitLimiter(Protocol):
     """A hook that splits the wait for a lock into intervals. Implemented by `HolderLookup`."""
 
-    def pause(self, remaining: float) -> float:
+    def max_wait(self, remaining: float) -> float:
         """Return the length of the next wait, given the seconds until the deadline."""
 
 
@@ -77,13 +77,15 @@ def connection_lost(session: Session, batch: Batch) -> Replies:
 _WRITES: Final = (Create, Delete, Multi)  # isinstance() runs per response and is faster with a tuple
 
 
-def send(session: Session, batch: Batch, acl: AclSource, on_response: Callable[[Answers], object]) -> Answers:
+def send(
+    session: Session, batch: Batch, acl: AclSource, on_response: Callable[[BatchResponse], object]
+) -> BatchResponse:
     """Send a batch without waiting for the response. See `KazooAdapter.send`."""
     holder = batch.leaving
     if holder is None:
         return session.kazoo.send(batch.operations, acl, on_response)
 
-    def on_deleted(responses: Answers) -> None:
+    def on_deleted(responses: BatchResponse) -> None:
         (result,) = session.kazoo.results(batch.operations, responses)
         # Dispatch through the watch queue, so that waiters receive all earlier events first.
         callback = Callback("watch", session.watches.end_release, (holder, not isinstance(result, Exception)))
@@ -117,7 +119,7 @@ _log: Final = get_logger()
 RESPONSE_GRACE_PERIOD: Final = 1.0  # seconds
 _SIGNAL_POLL_INTERVAL: Final = 0.5  # seconds
 _LEAVE_BATCH: Final = 100
-_REFUSAL_PAUSE: Final = 5.0  # seconds between attempts to delete a node after ZooKeeper rejected it
+_REJECTION_RETRY_DELAY: Final = 5.0  # seconds between attempts to delete a node after ZooKeeper rejected it
 
 T = TypeVar("T")
 
@@ -227,7 +229,7 @@ class Driver:
         self._throttled = self._throttled + 1 if is_throttled(replies) else 0
         return replies
 
-    def _await(self, responses: Answers, connection: int) -> None:
+    def _await(self, responses: BatchResponse, connection: int) -> None:
         """Wait for the responses to a batch that was sent on ``connection``."""
         is_cut_off = False
         while not responses.complete:
@@ -274,7 +276,7 @@ class Driver:
     def _queue_timeout(self) -> float | None:
         """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
         remaining = self._remaining()
-        return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.pause(remaining)
+        return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.max_wait(remaining)
 
     def _remaining(self) -> float | None:
         """Return the seconds until the deadline. Raises `DeadlinePassed`, or the error passed to `cancel`."""
@@ -304,7 +306,7 @@ def leave_later(session: Session, attempts: Sequence[Attempt]) -> None:
     left = [attempt for attempt in attempts if not attempt.nothing_left]
     if left:
         session.pending_removals.extend(left)
-        session.run_errand(partial(_leave_batch, session))
+        session.run_in_background(partial(_leave_batch, session))
 
 
 def _leave_batch(session: Session) -> None:
@@ -336,7 +338,7 @@ def _retry_leave(session: Session, attempts: Sequence[Attempt]) -> None:
     """Retry rejected deletions until they succeed or the session expires. Runs in a dedicated thread."""
     left = list(attempts)
     while left:
-        session.client.handler.sleep_func(_REFUSAL_PAUSE)
+        session.client.handler.sleep_func(_REJECTION_RETRY_DELAY)
         for attempt in list(left):
             with suppress(LockError):
                 _leave(session, [attempt], None)

@@ -39,7 +39,7 @@ from ._driver import (
     send,
 )
 from ._inherited_acl import AclSource
-from ._kazoo import Answers, backlog
+from ._kazoo import BatchResponse, backlog
 from ._request_limit import RequestLimit, Reservation
 from ._session import Session
 
@@ -107,7 +107,7 @@ class _Sent(NamedTuple):
     """A batch in flight."""
 
     batch: Batch
-    responses: Answers
+    responses: BatchResponse
     sent_at: float
     session_id: int | None
 
@@ -192,7 +192,7 @@ class Driver:
         """
         self._is_abandoned = True
         if self._sent is None or self._sent.responses.complete:
-            self._session.run_errand(self._finish)
+            self._session.run_in_background(self._finish)
 
     async def _do(self, effect: Effect) -> Replies | set[str | Departure] | None:
         match effect:
@@ -244,7 +244,7 @@ class Driver:
         self._throttled = self._throttled + 1 if is_throttled(replies) else 0
         return replies
 
-    async def _await(self, responses: Answers, connection: int) -> None:
+    async def _await(self, responses: BatchResponse, connection: int) -> None:
         """Wait for the responses to a batch that was sent on ``connection``."""
         while not responses.complete:
             if self._session.connection == connection:
@@ -262,7 +262,7 @@ class Driver:
     def _on_response(self, reservation: Reservation, responses: object) -> None:
         self._limit.leave(reservation)
         if self._is_abandoned:
-            self._session.run_errand(self._finish)
+            self._session.run_in_background(self._finish)
         else:
             self._notify(self._responded)
 
@@ -314,7 +314,7 @@ class Driver:
     def _queue_timeout(self) -> float | None:
         """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
         remaining = self._remaining()
-        return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.pause(remaining)
+        return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.max_wait(remaining)
 
     def _remaining(self) -> float | None:
         """Return the seconds until the deadline. Raises `DeadlinePassed`."""

@@ -13,7 +13,7 @@ from .._core._operations import MOMENT, Check, Exists, Multi, Throttled
 from .._logging import get_logger
 from ._background_jobs import JobQueue
 from ._held_locks_base import HeldLocksBase
-from ._kazoo import Answers, AutoResetEvent, Kazoo, is_from_leader
+from ._kazoo import AutoResetEvent, BatchResponse, KazooAdapter, is_from_leader
 from ._lease import BEAT_SHARE
 
 _log: Final = get_logger()
@@ -33,7 +33,7 @@ class HeartbeatSession(Protocol):
     """The part of `Session` that the heartbeat uses."""
 
     client: KazooClient
-    kazoo: Kazoo
+    kazoo: KazooAdapter
     jobs: JobQueue
     held_locks: HeldLocksBase
     changing: threading.Lock
@@ -67,23 +67,23 @@ class Heartbeat:
         self._session = session
         self._wakeup = AutoResetEvent(session.client.handler)
         self._is_running = False
-        self._is_resting = False
+        self._is_idle = False
         self._is_watching = False  # true while new grants are waiting for their watches
         self._next_watch_at = 0.0
         self._not_before = 0.0  # delays the first heartbeat, because the caller is about to write anyway
-        self._in_flight: tuple[int, float, Answers] | None = None  # connection number, send time, response
+        self._in_flight: tuple[int, float, BatchResponse] | None = None  # connection number, send time, response
         self._expected_at = float("inf")  # latest expected wakeup, unless the process stalls
         self._stalls: tuple[tuple[float, float], ...] = ()  # end time and duration of each recent stall
 
     def start(self) -> None:
         """Start or resume the heartbeat. Cheap if it is already active."""
-        if self._is_running and not self._is_resting:
+        if self._is_running and not self._is_idle:
             return
         session = self._session
         with session.changing:
             self._not_before = session.now() + session.session_timeout / _WAKEUPS_PER_TIMEOUT / 2
             self._expected_at = session.now()
-            self._is_resting = False
+            self._is_idle = False
             if self._is_running:
                 self._wakeup.set()
                 return
@@ -144,7 +144,7 @@ class Heartbeat:
                     self._not_before = now + session.session_timeout * BEAT_SHARE
                     self._send(_READ, session.touched, now)
             self._fail_over()
-            self._lose()
+            self._check_lease()
             session.warn_of_outage()
             try:
                 session.jobs.ensure_running()
@@ -176,7 +176,7 @@ class Heartbeat:
             return
         session_id = session.session_id
 
-        def on_response(responses: Answers) -> None:
+        def on_response(responses: BatchResponse) -> None:
             (result,) = session.kazoo.results(request, responses)
             if session.session_id == session_id and is_from_leader(result):
                 report(now)
@@ -189,9 +189,9 @@ class Heartbeat:
 
     def _try_idle(self) -> bool:
         """Become idle unless the session is in use, and return whether the heartbeat is now idle."""
-        self._is_resting = True  # set before the check, so that a concurrent `start` sees it and wakes the thread
+        self._is_idle = True  # set before the check, so that a concurrent `start` sees it and wakes the thread
         if self._session.in_use:
-            self._is_resting = False
+            self._is_idle = False
             return False
         return True
 
@@ -207,11 +207,11 @@ class Heartbeat:
         if 0 < session.until_warning() <= window and session.now() - sent_at >= window / _FAILOVER_SERVERS:
             session.client.leave_server()
 
-    def _lose(self) -> None:
+    def _check_lease(self) -> None:
         """Notify holders if the lease is about to expire."""
         session = self._session
         if session.until_warning() <= 0:
-            session.held_locks.lease_over(lambda: session.until_warning() <= 0)
+            session.held_locks.lease_expired(lambda: session.until_warning() <= 0)
 
     def _watch(self, now: float) -> None:
         """Set watches on the nodes of locks held for longer than a short delay. Most locks are released earlier."""
@@ -233,7 +233,7 @@ class Heartbeat:
     def _time_to_next_check(self, used_at: float) -> float:
         session = self._session
         now, timeout = session.now(), session.session_timeout
-        if self._is_resting and not session.needs_reads:
+        if self._is_idle and not session.needs_reads:
             return max(used_at + timeout - now, 0) + _MIN_SLEEP
         delay = timeout / _WAKEUPS_PER_TIMEOUT
         due_in = self._due_at() - now

@@ -16,9 +16,9 @@ from .._logging import get_logger
 from ._driver import Driver, leave_later
 from ._held_locks_base import HeldLocksBase
 from ._held_since import publish_grant_times
-from ._holding import Holding, State, lose
+from ._holding import Holding, HoldingState, lose
 from ._node_quota import ContenderKey
-from ._revived import remove_orphaned_nodes
+from ._orphaned_nodes import remove_orphaned_nodes
 from ._session import Session
 
 _log: Final = get_logger()
@@ -85,7 +85,7 @@ class HeldLocks(HeldLocksBase):
         if not alive:
             lose([holding], Holding.session_lost)
         elif session.remaining() <= 0:  # the process stalled after the lease was last extended
-            lose([holding], Holding.lease_over)
+            lose([holding], Holding.lease_expired)
         else:
             session.keep_alive()
             if any(attempt.connection != session.connection for attempt in attempts):
@@ -94,7 +94,7 @@ class HeldLocks(HeldLocksBase):
 
     def drop(self, holding: Holding) -> None:
         """Unregister a holding whose nodes are deleted or about to be deleted."""
-        self.watch_no_more(holding)
+        self.stop_watching(holding)
         with self.session.lock:
             by_lock = self._by_owner.get(holding.owner, {})
             same = by_lock.get(holding.lock_path, ())
@@ -107,7 +107,7 @@ class HeldLocks(HeldLocksBase):
                     if not by_lock:
                         del self._by_owner[holding.owner]
 
-    def watch_no_more(self, holding: Holding) -> None:
+    def stop_watching(self, holding: Holding) -> None:
         """Stop loss detection for a holding, but keep it in the owner index because its nodes may still exist."""
         with self.session.lock:
             for path in [path for path in holding.paths if self._by_path.get(path) is holding]:
@@ -141,16 +141,16 @@ class HeldLocks(HeldLocksBase):
         held = self.all()
         if held:
             self._verify_first(held)
-        self.session.run_errand(partial(remove_orphaned_nodes, self.session))
+        self.session.run_in_background(partial(remove_orphaned_nodes, self.session))
 
-    def lease_over(self, is_expired: Callable[[], bool]) -> None:
+    def lease_expired(self, is_expired: Callable[[], bool]) -> None:
         held = self.all()
         if is_expired():
-            lose(held, Holding.lease_over)
+            lose(held, Holding.lease_expired)
 
     def watch(self) -> bool:
         before, self._unwatched_before, self._unwatched = self._unwatched_before, self._unwatched, []
-        held = [holding for holding in before if holding.state is State.HELD]
+        held = [holding for holding in before if holding.state is HoldingState.HELD]
         if held:
             self._verify_first(held)
         return bool(self._unwatched_before)
@@ -179,11 +179,11 @@ class HeldLocks(HeldLocksBase):
 
     def verify_soon(self, holding: Holding) -> None:
         """Check in the background that the holding's nodes still exist."""
-        self.session.run_errand(partial(self._verify, [holding]))
+        self.session.run_in_background(partial(self._verify, [holding]))
 
     def _verify_first(self, holdings: Sequence[Holding]) -> None:
         """Schedule verification ahead of other background jobs, because loss detection is more urgent than cleanup."""
-        self.session.run_errand(partial(self._verify, holdings), first=True)
+        self.session.run_in_background(partial(self._verify, holdings), first=True)
 
     def _verify(self, holdings: Sequence[Holding]) -> None:
         """Check that the holdings' nodes still exist, and renew their watches."""

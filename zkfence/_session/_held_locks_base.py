@@ -34,7 +34,7 @@ class HeldLocksBase:
     def reconnected(self) -> None:
         """Restore the watches on held nodes after a reconnect."""
 
-    def lease_over(self, is_expired: Callable[[], bool]) -> None:
+    def lease_expired(self, is_expired: Callable[[], bool]) -> None:
         """Mark all locks as lost if ``is_expired()`` still holds after listing them, which spares newer grants."""
 
     def watch(self) -> bool:

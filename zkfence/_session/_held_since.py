@@ -18,7 +18,7 @@ from .._errors import NotConnected
 from ._driver import Driver
 from ._session import Session
 
-_LONG: Final = 1.0  # seconds
+_PUBLISH_DELAY: Final = 1.0  # seconds
 
 
 class Held(Protocol):
@@ -30,7 +30,7 @@ class Held(Protocol):
 
 def publish_grant_times(session: Session, holdings: Iterable[Held]) -> None:
     """Publish, in the background, the grant times of locks that have been held for at least `_PUBLISH_DELAY`."""
-    latest = time.time() - _LONG
+    latest = time.time() - _PUBLISH_DELAY
     updates = []
     for holding in holdings:
         since = holding.held_since
@@ -38,7 +38,7 @@ def publish_grant_times(session: Session, holdings: Iterable[Held]) -> None:
             holding.held_since = None
             updates.append((holding.granted.attempt.path, holding.granted.attempt.czxid, since))
     for start in range(0, len(updates), BATCH):
-        session.run_errand(partial(_write, session, updates[start : start + BATCH]))
+        session.run_in_background(partial(_write, session, updates[start : start + BATCH]))
 
 
 def _write(session: Session, updates: Sequence[tuple[str, int, float]]) -> None:

@@ -13,8 +13,8 @@ from ._driver import DeadlinePassed, Driver
 from ._session import Session
 
 _log: Final = get_logger()
-_BEFORE: Final = 1.0  # seconds before the deadline; an earlier lookup could return an outdated holder
-_SILENCE: Final = 0.9  # seconds; the connection to a hung server takes much longer to fail
+_LEAD_TIME: Final = 1.0  # seconds before the deadline; an earlier lookup could return an outdated holder
+_RESPONSE_TIMEOUT: Final = 0.9  # seconds; the connection to a hung server takes much longer to fail
 
 
 class _HolderQuery:
@@ -45,7 +45,7 @@ class _HolderQuery:
 
     @property
     def is_expired(self) -> bool:
-        return self._session.now() - self._started_at > _SILENCE
+        return self._session.now() - self._started_at > _RESPONSE_TIMEOUT
 
     @property
     def is_overdue(self) -> bool:
@@ -54,7 +54,7 @@ class _HolderQuery:
 
     def _run(self, key: tuple[Session, str]) -> None:
         try:
-            with Driver(self._session, self._started_at + _BEFORE) as driver:
+            with Driver(self._session, self._started_at + _LEAD_TIME) as driver:
                 self.holder = driver.run(find_holder(self._layout, self._lock_name))
             self._has_response = True
         except DeadlinePassed:
@@ -77,11 +77,11 @@ class HolderLookup:
         self.started_at: Final = session.now() if since is None else since
         self._query: _HolderQuery | None = None
 
-    def pause(self, remaining: float) -> float:
+    def max_wait(self, remaining: float) -> float:
         """Return the length of the next wait in seconds, and start the query when the deadline is near."""
         if self._query is None:
-            if remaining > _BEFORE:
-                return remaining - _BEFORE
+            if remaining > _LEAD_TIME:
+                return remaining - _LEAD_TIME
             self._query = _HolderQuery.start(self._session, self._layout, self._lock_name)
         return remaining
 

@@ -29,7 +29,7 @@ _STALLED: Final = (
 )
 
 
-class State(Enum):
+class HoldingState(Enum):
     HELD = auto()
     LOST = auto()
     RELEASED = auto()
@@ -42,7 +42,7 @@ class Registry(Protocol):
 
     def add(self, holding: Holding) -> None: ...
     def drop(self, holding: Holding) -> None: ...
-    def watch_no_more(self, holding: Holding) -> None: ...
+    def stop_watching(self, holding: Holding) -> None: ...
     def verify_soon(self, holding: Holding) -> None: ...
 
 
@@ -93,7 +93,7 @@ class Holding:
         self.lock_path = lock_path
         self.owner = owner
         self.reason = ""
-        self.state = State.HELD
+        self.state = HoldingState.HELD
         for attempt in self.attempts:
             attempt.granted()
 
@@ -124,10 +124,10 @@ class Holding:
 
     # --- loss detection ---------------------------------------------------------------------------------------------
 
-    def refresh_state(self) -> State:
+    def refresh_state(self) -> HoldingState:
         """Return the current state, first marking the lock as lost if the lease has expired."""
-        if self.state is State.HELD and self.session.remaining() <= 0:
-            lose([self], Holding.lease_over)  # after a pause, this can run before the heartbeat does
+        if self.state is HoldingState.HELD and self.session.remaining() <= 0:
+            lose([self], Holding.lease_expired)  # after a pause, this can run before the heartbeat does
         return self.state
 
     def check(self) -> None:
@@ -135,26 +135,26 @@ class Holding:
         if os.getpid() != self.session.pid:
             raise ForkedError(self.lock_name)
         self.refresh_state()
-        if self.state is State.RELEASED:
+        if self.state is HoldingState.RELEASED:
             raise GrantReleased(self.lock_name)
-        if self.state is State.LOST:
+        if self.state is HoldingState.LOST:
             raise LockLost(self.lock_name, self.reason)
 
     def remaining(self) -> float:
         """Return the seconds until the deadline, or 0 if the lock is no longer held."""
-        if self.state is not State.HELD or os.getpid() != self.session.pid:
+        if self.state is not HoldingState.HELD or os.getpid() != self.session.pid:
             return 0.0
         return max(0.0, self.session.remaining())
 
-    def when_lost(self, listener: Callable[[], object]) -> None:
+    def add_loss_listener(self, listener: Callable[[], object]) -> None:
         """Call ``listener`` once, in any thread, on loss or immediately if already lost. It must not block."""
         with self.session.changing:
-            if self.state is State.HELD:
+            if self.state is HoldingState.HELD:
                 if self._listeners is None:
                     self._listeners = []
                 self._listeners.append(listener)
                 return
-            lost = self.state is State.LOST
+            lost = self.state is HoldingState.LOST
         if lost:
             listener()
 
@@ -172,11 +172,11 @@ class Holding:
             attempt.session_lost()
         return self._lose(_STOPPED if was_stopped(self.session.client) else self._stall_reason_or(_EXPIRED))
 
-    def lease_over(self) -> bool:
+    def lease_expired(self) -> bool:
         """Mark the lock as lost because the session may have expired. If the session survives, the nodes remain
         until the owner releases the lock or acquires it again.
         """
-        self._held.watch_no_more(self)
+        self._held.stop_watching(self)
         for attempt in self.attempts:
             attempt.connection = None  # the node is no longer watched, so the release must verify it first
         return self._lose(self._stall_reason_or(NO_RESPONSE_REASON))
@@ -188,9 +188,9 @@ class Holding:
     def _lose(self, reason: str) -> bool:
         """Mark the lock as lost and notify the listeners. Return whether it was still held."""
         with self.session.changing:
-            if self.state is not State.HELD:
+            if self.state is not HoldingState.HELD:
                 return False
-            self.state, self.reason = State.LOST, reason
+            self.state, self.reason = HoldingState.LOST, reason
             listeners, self._listeners = self._listeners or (), None
         for listener in listeners:
             self._notify(listener)
@@ -220,7 +220,7 @@ class Holding:
     def disown(self) -> None:
         """Mark as released a holding whose grant was never returned to the caller."""
         with self.session.changing:
-            self.state = State.RELEASED
+            self.state = HoldingState.RELEASED
         self.drop()
 
     # --- handles ------------------------------------------------------------------------------------------------
@@ -228,7 +228,7 @@ class Holding:
     def add_handle(self, handle: object) -> bool:
         """Add a handle if the lock is still held, and return whether it is."""
         with self.session.changing:
-            if self.state is not State.HELD:
+            if self.state is not HoldingState.HELD:
                 return False
             if self._handle is None:
                 self._handle = id(handle)
@@ -236,7 +236,7 @@ class Holding:
                 self._handles = {*(self._handles or ()), id(handle)}
             return True
 
-    def give_back(self, handle: object) -> bool:
+    def remove_handle(self, handle: object) -> bool:
         """Remove a handle and return whether none remain, in which case the caller must delete the nodes.
 
         Idempotent, even if an earlier call was interrupted at any line.
@@ -248,8 +248,8 @@ class Holding:
                 self._handles.discard(id(handle))
             if self._handle is not None or self._handles:
                 return False
-            if self.state is State.HELD:  # a lost lock keeps the LOST state
-                self.state = State.RELEASED
+            if self.state is HoldingState.HELD:  # a lost lock keeps the LOST state
+                self.state = HoldingState.RELEASED
                 if self._events is not None:
                     self._events.released()
             self._listeners = None
@@ -264,7 +264,7 @@ class Holding:
 
     def suspend(self) -> None:
         """Pause loss detection while a downgrade replaces the node, and invalidate the existing request counters."""
-        self._held.watch_no_more(self)
+        self._held.stop_watching(self)
         with self.session.changing:
             stamps, self._stamps = self._stamps or {}, None
         for each in stamps.values():

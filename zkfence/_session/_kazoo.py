@@ -23,7 +23,7 @@ from kazoo.security import ACL, OPEN_ACL_UNSAFE
 from .._client._client import Client
 from .._client._containers import CreateContainer, Transaction
 from .._client._handler import never_blocks
-from .._client._internals import nudge, submit, unread_wakeups, watchers_of
+from .._client._internals import submit, unread_wakeups, wake_connection, watchers_of
 from .._core import _operations as core
 from .._core._operations import ConnectionLost, Failure, SessionLost
 from .._errors import AccessDenied, LockError, NotConnected, ZooKeeperFailed
@@ -65,7 +65,7 @@ class ResponseSlot:
 
     __slots__ = ("_batch", "value")
 
-    def __init__(self, responses: Answers) -> None:
+    def __init__(self, responses: BatchResponse) -> None:
         self._batch = responses
         self.value: object = _PENDING
 
@@ -88,12 +88,12 @@ class ResponseSlot:
                 slot.set(error)
 
 
-class SharedReply(ResponseSlot):
+class SharedResponseSlot(ResponseSlot):
     """A slot that forwards its response to identical requests made while it is in flight."""
 
     __slots__ = ("__weakref__", "_lock", "_others")
 
-    def __init__(self, responses: Answers) -> None:
+    def __init__(self, responses: BatchResponse) -> None:
         super().__init__(responses)
         self._lock = threading.Lock()
         self._others: list[ResponseSlot] = []
@@ -116,12 +116,12 @@ class SharedReply(ResponseSlot):
         self._batch.check()
 
 
-class Answers:
+class BatchResponse:
     """The responses to one batch. When all have arrived, ``done`` is called on kazoo's connection thread, possibly
     more than once. It must not block.
     """
 
-    def __init__(self, number: int, done: Callable[[Answers], object]) -> None:
+    def __init__(self, number: int, done: Callable[[BatchResponse], object]) -> None:
         self.complete = not number
         self.replies = [ResponseSlot(self) for _ in range(number)]
         self._done = done
@@ -182,14 +182,16 @@ class _SealedWatcher:
         self.watch(event, self.seal)
 
 
-class Kazoo:
+class KazooAdapter:
     """The drivers' interface to one kazoo client."""
 
     def __init__(self, client: KazooClient, watch: Callable[..., object]) -> None:
         """Create an adapter. ``watch`` is the watcher for all paths, so kazoo stores it only once per node."""
         self._client = client
         self._watch = watch
-        self._in_flight: WeakValueDictionary[str, SharedReply] = WeakValueDictionary()  # keyed by the listed path
+        self._in_flight: WeakValueDictionary[str, SharedResponseSlot] = (
+            WeakValueDictionary()
+        )  # keyed by the listed path
 
     def connection_changed(self) -> None:
         """Stop sharing the requests in flight, which may never get a response."""
@@ -199,20 +201,22 @@ class Kazoo:
         """Return whether the seal's watch is still set. kazoo removes a fired watch before it reads later responses."""
         return seal in watchers_of(self._client, self._rooted(seal.path))
 
-    def send(self, operations: Sequence[core.Operation], acl: AclSource, done: Callable[[Answers], object]) -> Answers:
+    def send(
+        self, operations: Sequence[core.Operation], acl: AclSource, done: Callable[[BatchResponse], object]
+    ) -> BatchResponse:
         """Queue the operations without waiting. Call only while connected: a disconnected client's queue blocks at
         about 270 requests, and would send them long after the caller has timed out.
         """
         client, in_flight = self._client, self._in_flight
-        responses = Answers(len(operations), done)
+        responses = BatchResponse(len(operations), done)
         calls = []
-        shared: dict[str, SharedReply] = {}
+        shared: dict[str, SharedResponseSlot] = {}
         for index, operation in enumerate(operations):
             if type(operation) is core.Children and operation.shared:
                 existing = in_flight.get(operation.path)
                 if existing is not None and existing.join(responses.replies[index]):
                     continue
-                shared[operation.path] = responses.replies[index] = SharedReply(responses)
+                shared[operation.path] = responses.replies[index] = SharedResponseSlot(responses)
             calls.append((self._request(operation, acl), responses.replies[index]))
         try:
             if len(calls) > 1 and isinstance(client, Client):
@@ -221,7 +225,7 @@ class Kazoo:
                 for request, slot in calls:
                     submit(client, request, slot)
         except BaseException:
-            nudge(client)
+            wake_connection(client)
             raise
         if shared:  # share only after queuing, because an interrupted request never gets a response
             in_flight.update(shared)
@@ -273,7 +277,7 @@ class Kazoo:
             return self._client.default_acl or acl.entries(ephemeral=flags != _PERSISTENT)
         return acl or self._client.default_acl or OPEN_ACL_UNSAFE
 
-    def results(self, operations: Sequence[core.Operation], responses: Answers) -> tuple[object, ...]:
+    def results(self, operations: Sequence[core.Operation], responses: BatchResponse) -> tuple[object, ...]:
         replies = zip(operations, responses.replies, strict=True)
         return tuple([self._result(operation, slot.value) for operation, slot in replies])
 
@@ -319,7 +323,7 @@ class Kazoo:
         if isinstance(error, exceptions.ConnectionClosedError):  # check before its base class, SessionExpiredError
             if is_closed(self._client):
                 return NotConnected("the ZooKeeper client was closed while it was in use")
-            nudge(self._client)  # kazoo also raises this on a live client if a signal interrupts a send
+            wake_connection(self._client)  # kazoo also raises this on a live client if a signal interrupts a send
             return core.ConnectionLost()
         for kind, failure in _FAILURES.items():
             if isinstance(error, kind):

@@ -14,7 +14,7 @@ from .._logging import get_logger
 from ._lease import now
 
 _log: Final = get_logger()
-_LONG: Final = 5.0  # seconds; longer waits are logged
+_SLOW_WAIT: Final = 5.0  # seconds; longer waits are logged
 
 
 class LockEvents:
@@ -33,7 +33,7 @@ class LockEvents:
         seconds = self._lap()
         self._token = token
         self._emit(Granted, token, seconds)
-        if seconds > _LONG:
+        if seconds > _SLOW_WAIT:
             _log.info("lock %r, token %s was granted after %.0f s", self._lock, token.dotted, seconds)
 
     def gave_up(self, error: BaseException | None) -> None:
@@ -52,4 +52,4 @@ class LockEvents:
 
     def _emit(self, event: Callable[..., LockEvent], *fields: object) -> None:
         if _listeners.listeners:
-            _listeners.tell(event(time.time(), self._lock, self._holder, *fields))
+            _listeners.emit(event(time.time(), self._lock, self._holder, *fields))

@@ -16,7 +16,7 @@ from kazoo.protocol.states import EventType, KazooState, WatchedEvent
 from .._client._client import Client
 from .._client._handler import never_blocks
 from .._client._internals import thread_started_at, xid_listener
-from .._client._outage import PATIENCE
+from .._client._outage import ABANDON_AFTER
 from .._client._session_timeout import handshake_sent_at, session_timeout_of
 from .._core._attempt import Attempt
 from .._core._cache import Cache
@@ -29,7 +29,7 @@ from ._background_jobs import JobQueue
 from ._heartbeat import Heartbeat
 from ._held_locks_base import HeldLocksBase
 from ._inherited_acl import InheritedAcl
-from ._kazoo import Kazoo, is_closed, is_ready
+from ._kazoo import KazooAdapter, is_closed, is_ready
 from ._lease import Lease, warm_up
 from ._node_quota import ContenderKey, NodeQuota
 from ._watches import Subscriber, WatchDispatcher
@@ -53,7 +53,7 @@ class Session:
 
     def __init__(self, client: KazooClient) -> None:
         self.client = client
-        self.kazoo = Kazoo(client, self._watch)
+        self.kazoo = KazooAdapter(client, self._watch)
         self.unsettled: dict[int, ContenderKey] = {}  # contenders whose nodes may exist but are not yet held
         self.quota = NodeQuota(self.unsettled)
         self.pending_removals: deque[Attempt] = deque()  # attempts whose nodes await background deletion
@@ -299,7 +299,7 @@ class Session:
         if isinstance(self.client, Client) or self._warned_connection == self.connection:
             return
         duration = self.now() - self._disconnected_at
-        if self.client.state == KazooState.SUSPENDED and duration > self.session_timeout * PATIENCE:
+        if self.client.state == KazooState.SUSPENDED and duration > self.session_timeout * ABANDON_AFTER:
             self._warned_connection = self.connection
             _log.warning(
                 "a KazooClient has had no connection for %.0f s. If ZooKeeper was restored or rebuilt, it rejects "
@@ -307,7 +307,7 @@ class Session:
                 duration,
             )
 
-    def run_errand(self, job: Callable[[], None], *, first: bool = False) -> None:
+    def run_in_background(self, job: Callable[[], None], *, first: bool = False) -> None:
         """Queue a job on the session's background worker. See `JobQueue.submit`."""
         self.jobs.submit(job, first=first)
 

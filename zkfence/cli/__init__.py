@@ -21,7 +21,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from ._plain import enable_ascii_fallback
+from ._ascii_fallback import enable_ascii_fallback
 
 __all__ = ["main"]
 

@@ -24,8 +24,8 @@ _COMMANDS: Final = {
     "locks": ("._locks", "locks"),
     "verify": ("._verify", "verify"),
     "docs": ("._app", "show_page"),
-    "epoch": ("._repair", "epoch"),
-    "namespace": ("._repair", "namespace"),
+    "epoch": ("._epoch_namespace", "epoch"),
+    "namespace": ("._epoch_namespace", "namespace"),
     "receiver": ("._receiver", "receiver"),
 }
 _ARGUMENTS: Final = "zkfence.arguments"

@@ -19,12 +19,12 @@ from zkfence_receivers.words import Token
 from .._admin._locks import (
     LockInUse,
     Overview,
-    Tidied,
+    TidyResult,
     break_lock,
+    contenders_of,
     find_idle,
     held_since,
     holder_with,
-    line_of,
     overview,
     tidy,
 )
@@ -119,7 +119,7 @@ def show(lock: Lock, config: Config, as_json: Json = False) -> None:
     """
     output = Output(as_json)
     with zookeeper(config) as client:
-        queue = line_of(client, lock)
+        queue = contenders_of(client, lock)
     output.print_json({"lock_name": lock, "contenders": [_as_json(each) for each in queue]})
     if not queue:
         output.echo(f"Lock {lock!r} in {config.namespace} has no holders or waiters.")
@@ -154,7 +154,7 @@ def break_(
     expect = require_expected(expect, f"`zkfence locks show {shlex.quote(lock)}` prints the holder's token")
     output = Output(as_json)
     with zookeeper(config) as client:
-        queue = line_of(client, lock)
+        queue = contenders_of(client, lock)
         holder = holder_with(queue, lock, expect)
         waiting = [each for each in queue if not each.holds]
         output.echo(f"lock     {lock!r} of {config.namespace}")
@@ -191,7 +191,7 @@ def tidy_(
         if found.unreadable:
             output.echo(f"denied   {len(found.unreadable):,}{_format_examples(found.unreadable)}")
             output.echo("         These are not readable with these credentials. Pass the workers' with --zk-auth.")
-        done = Tidied(0, {})
+        done = TidyResult(0, {})
         if not dry_run:
             if found.lock_names:
                 confirm(yes)
@@ -221,12 +221,12 @@ def _format_examples(names: Sequence[str]) -> str:
 
 
 _COLUMNS: Final = (
-    Column("LOCK", least=30),
+    Column("LOCK", min_width=30),
     Column("WAITING", is_number=True),
     Column("HELD FOR", is_number=True),
     Column("TOKEN"),
-    Column("PROCESS", least=20),
-    Column("INFO", least=1),
+    Column("PROCESS", min_width=20),
+    Column("INFO", min_width=1),
 )
 _QUEUE_COLUMNS: Final = (Column(""), _COLUMNS[3], Column("FOR", is_number=True), _COLUMNS[4], _COLUMNS[5])
 

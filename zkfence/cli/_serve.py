@@ -126,7 +126,7 @@ def _serve(
     except ValueError as error:
         fail(f"{GATEWAY_KEY}: {error}")
     receiver.mark("health")  # fail at startup if the store is missing or unusable
-    with _listening(host, port) as listener:
+    with _create_listener(host, port) as listener:
         address = f"{listen.rpartition(':')[0]}:{listener.getsockname()[1]}"
         asyncio.constants.SSL_SHUTDOWN_TIMEOUT = 1.0  # idle clients ignore close_notify, and the default is 30 s
         limiter = ConnectionLimiter(raise_file_limit())
@@ -163,7 +163,7 @@ def _tls_context(path: Path) -> ssl.SSLContext:
     return context
 
 
-def _listening(host: str, port: int) -> socket.socket:
+def _create_listener(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         listener = socket.create_server((host, port), family=family)

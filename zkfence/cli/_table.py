@@ -13,7 +13,7 @@ from rich.cells import cell_len, set_cell_size
 class Column(NamedTuple):
     header: str
     is_number: bool = False
-    least: int = 1000  # the column is never truncated below this many cells
+    min_width: int = 1000  # the column is never truncated below this many cells
 
 
 def table(columns: Sequence[Column], rows: Sequence[Sequence[str]], width: int | None) -> list[str]:
@@ -24,7 +24,7 @@ def table(columns: Sequence[Column], rows: Sequence[Sequence[str]], width: int |
     widths = [max(map(cell_len, cells)) for cells in zip(*plain, strict=True)]
     excess = 0 if width is None else max(0, sum(widths) + 2 * len(widths) - 2 - width)
     for index in reversed(range(len(columns))):
-        cut = min(excess, max(0, widths[index] - columns[index].least))
+        cut = min(excess, max(0, widths[index] - columns[index].min_width))
         widths[index] -= cut
         excess -= cut
     return ["  ".join(map(_cell, columns, widths, row)).rstrip() for row in plain]

@@ -97,7 +97,7 @@ def show_violations(report: Report, violations: Sequence[Violation], console: Co
         console.print()
         console.print(Text(f"{number}. {violation.invariant}: {violation.subject}", "bold red"))
         console.print(f"   {violation.explanation}", markup=False)
-        console.print(picture(violation.evidence, report.origins(violation)))
+        console.print(render_timeline(violation.evidence, report.origins(violation)))
     if len(violations) > _MAX_SHOWN:
         console.print(f"… and {len(violations) - _MAX_SHOWN} more; use --json to list all of them")
 
@@ -128,7 +128,7 @@ class _Event(NamedTuple):
     operation: Operation
 
 
-def picture(evidence: Sequence[Operation], origins: Sequence[Operation] = ()) -> Table:
+def render_timeline(evidence: Sequence[Operation], origins: Sequence[Operation] = ()) -> Table:
     """Return a top-down timeline of the operations. ``origins`` are dimmed, because they are context, not evidence."""
     operations = sorted([*evidence, *origins], key=lambda each: each.invoked)
     lanes = _lanes(operations)

@@ -90,4 +90,4 @@ def __dir__() -> list[str]:
 
 
 def __getattr__(name: str) -> object:
-    return _exports.import_later(__name__, _LAZY_EXPORTS, name)
+    return _exports.import_lazily(__name__, _LAZY_EXPORTS, name)

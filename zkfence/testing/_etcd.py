@@ -71,7 +71,7 @@ class LocalEtcd(LocalServer):
             *self._options,
         ]
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         """Return whether the server is healthy, which means that it has a leader and accepts writes."""
         del pid  # etcd exits if its port is taken
         import http.client  # deferred, because it imports ssl and every pytest run loads the plugin

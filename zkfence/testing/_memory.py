@@ -15,7 +15,7 @@ from zkfence_receivers.testing import ServerFailed
 from zkfence_receivers.testing._server import LOOPBACK, free_ports
 
 from .._session._held_locks import HeldLocks
-from .._session._holding import Holding, State
+from .._session._holding import Holding, HoldingState
 from .._session._session import Session
 from ._ensemble import started_client
 from ._memory_server import MemoryServer, MemorySession
@@ -106,12 +106,12 @@ class MemoryZooKeeper:
         sessions = [self._session(client)] if client else [*self._server.sessions.values()]
         losses = [(holding, threading.Event()) for holding in _held_on({session.id for session in sessions})]
         for holding, notified in losses:
-            holding.when_lost(notified.set)
+            holding.add_loss_listener(notified.set)
         for session in sessions:
             self._call(partial(self._server.expire, session))
         until = time.monotonic() + _NOTIFY_TIMEOUT if self._loop else 0.0  # a stopped server cannot notify clients
         for holding, notified in losses:
-            while holding.state is not State.RELEASED and not notified.wait(0.01) and time.monotonic() < until:
+            while holding.state is not HoldingState.RELEASED and not notified.wait(0.01) and time.monotonic() < until:
                 pass
 
     @contextmanager

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Literal, TypeAlias
 
-from zkfence_receivers.testing._process import ServerProcess, State
+from zkfence_receivers.testing._process import ProcessState, ServerProcess
 from zkfence_receivers.testing._server import LOOPBACK
 
 Role: TypeAlias = Literal["leader", "follower", "standalone"]
@@ -114,13 +114,13 @@ class LocalNode:
 
     def _query_field(self, word: str, label: str) -> str:
         """Send a four-letter word and return the value after ``label`` in the response, or an empty string."""
-        for line in self._ask(word).splitlines():
+        for line in self._send_command(word).splitlines():
             if line.startswith(label):
                 return line.removeprefix(label).strip()
         return ""
 
-    def _ask(self, word: str) -> str:
-        if self._process.state is not State.RUNNING:
+    def _send_command(self, word: str) -> str:
+        if self._process.state is not ProcessState.RUNNING:
             return ""
         response = b""
         with contextlib.suppress(OSError), socket.create_connection((LOOPBACK, self._port), _PROBE_TIMEOUT) as server:

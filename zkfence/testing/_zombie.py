@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias
 
-from zkfence_receivers.testing._signals import freeze, has_ended, thaw
+from zkfence_receivers.testing._signals import freeze, has_exited, thaw
 from zkfence_receivers.testing._wait import wait_until
 from zkfence_receivers.words import ZkfenceError
 
@@ -133,7 +133,7 @@ class Zombie:
     def _find_node(self, zk: KazooClient, find: FindNode) -> str | None:
         from kazoo.exceptions import ConnectionLoss
 
-        if has_ended(self.pid):
+        if has_exited(self.pid):
             raise self._exited_error()
         with contextlib.suppress(ConnectionLoss):  # the test may also be disrupting the servers; the caller retries
             zk.sync("/")

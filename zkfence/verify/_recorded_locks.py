@@ -13,7 +13,7 @@ from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps
 
 from .._awaitable import Pending
 from .._locks._grant_base import GrantBase
-from .._session._holding import State
+from .._session._holding import HoldingState
 from ._history import Invocation, Invoke, to_micros
 
 T = TypeVar("T")
@@ -217,7 +217,7 @@ def _deadline(grant: Any) -> dict[str, object]:
     Return no field for a lost or released grant, since the deadline may belong to the client's next session.
     """
     if isinstance(grant, GrantBase):
-        deadline, is_held = grant._holding.session.deadline, grant._holding.state is State.HELD
+        deadline, is_held = grant._holding.session.deadline, grant._holding.state is HoldingState.HELD
     else:
         deadline, is_held = grant._lease.ends_at, not grant._ended.is_set()
     return {"deadline": to_micros(max(deadline, 0.0))} if is_held else {}

@@ -71,7 +71,7 @@ class DatasetFiles(ResourceState):
         link = self._new_link(self._target_of(version))  # create it before the commit, in case the disk is full
         (self._versions / f"{version}{SEALED}").rename(self._versions / version)
         sync_path(self._versions)
-        self._root.ours.sync()
+        self._root.meta.sync()
         try:
             self._commit(DatasetRecord(self.resource, mark, self.revision + 1, version))
         except OSError:
@@ -93,7 +93,7 @@ class DatasetFiles(ResourceState):
         return (self._versions / version / DATA).relative_to(self._link.parent)
 
     def _new_link(self, target: Path) -> Path:
-        link = Path(self._root.ours.path, self._names.next)
+        link = Path(self._root.meta.path, self._names.next)
         link.unlink(missing_ok=True)
         link.symlink_to(target)
         return link
@@ -101,11 +101,11 @@ class DatasetFiles(ResourceState):
     def _switch_link(self, link: Path) -> None:
         with suppress(FileNotFoundError):
             os.utime(self._versions / self._link.readlink().parent.name)  # start the old version's retention
-        self._root.ours.move(link.name, self._root.data, self._names.data)
+        self._root.meta.move(link.name, self._root.data, self._names.data)
 
     def _commit(self, record: DatasetRecord) -> None:
-        ours, names = self._root.ours, self._names
-        self._mark_identity = ours.replace(ours, names.mark, encode_record(record), temp=names.temp)
+        meta, names = self._root.meta, self._names
+        self._mark_identity = meta.replace(meta, names.mark, encode_record(record), temp=names.temp)
         self._remember(record)
 
     def _remember(self, record: DatasetRecord | None) -> None:

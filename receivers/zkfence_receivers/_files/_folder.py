@@ -76,14 +76,14 @@ class Folder:
 
     def _read(self, payload: bytes) -> bytes | None:
         request = Request(self.resource, Action.READ, self._stamps.reading(), payload, claimed=True)
-        return self._receiver._perform_told(request).data
+        return self._receiver._perform_timed(request).data
 
     def _change(self, changes: Changes) -> Reply:
         payload = encode_changes(changes)
         self._stamps.check()  # check before locking: in a forked child, the lock may never be released
         with self._stamps.turn:
             stamp = self._stamps.take()
-            reply = self._receiver._perform_told(Request(self.resource, Action.CHANGE, stamp, payload, claimed=True))
+            reply = self._receiver._perform_timed(Request(self.resource, Action.CHANGE, stamp, payload, claimed=True))
             if reply.duplicate:
                 self._stamps._note_duplicate(self.resource)
             return reply
@@ -136,11 +136,11 @@ class FolderReceiver(Receiver):
 
     def folder(self, action: Action, resource: str, grant: Claimant | Stamp) -> Folder:
         """Claim or adopt a folder."""
-        return Folder(self, resource, self._take(action, resource, grant))
+        return Folder(self, resource, self._claim_or_adopt(action, resource, grant))
 
     def apply(self, resource: str, changes: Changes, stamp: Stamp) -> Reply:
         checked = {name: None if data is None else check_payload(data) for name, data in changes.items()}
-        return self._perform_told(
+        return self._perform_timed(
             Request(check_name(resource, "resource"), Action.CHANGE, stamp, encode_changes(checked))
         )
 

@@ -78,7 +78,7 @@ class FolderFiles(ResourceState):
         return self._journal is not None and (self._journal.is_pending or self._journal.reset != "")
 
     def recover(self) -> None:
-        self._root.ours.discard(self._names.temp)
+        self._root.meta.discard(self._names.temp)
         journal = self._journal
         if journal is None:
             return
@@ -105,7 +105,7 @@ class FolderFiles(ResourceState):
         moves = {component_of(name): content for name, content in changes.items() if content is not None}
         removes = [component_of(name) for name, content in changes.items() if content is None]
         with self._next() as found:
-            staging = _existing(found, self._root.ours, self._names.next)
+            staging = _existing(found, self._root.meta, self._names.next)
             _clear(staging)
             try:
                 for component, content in moves.items():
@@ -131,20 +131,20 @@ class FolderFiles(ResourceState):
         return FolderJournal(self.resource, mark, self.revision + 1)
 
     def _commit(self, journal: FolderJournal) -> None:
-        ours, names = self._root.ours, self._names
-        self._mark_identity = ours.replace(ours, names.mark, encode_record(journal), temp=names.temp)
+        meta, names = self._root.meta, self._names
+        self._mark_identity = meta.replace(meta, names.mark, encode_record(journal), temp=names.temp)
         self._journal, self.mark, self.revision = journal, journal.mark, journal.revision
 
     def _finish(self, journal: FolderJournal, *, resumed: bool = False) -> None:
         """Apply a committed journal. Pass ``resumed`` during recovery, when earlier moves may not be durable."""
         with self._data() as found, self._next() as found_next:
             data = _existing(found, self._root.data, self._names.data)
-            staging = _existing(found_next, self._root.ours, self._names.next)
+            staging = _existing(found_next, self._root.meta, self._names.next)
             for component in journal.moves:
                 if resumed and not staging.has(component) and (content := data.read(component)) is not None:
                     # Copy through a temporary file, so that the staging directory never holds a partial file.
                     mode = self._root.file_mode
-                    self._root.ours.replace(staging, component, content, temp=self._names.temp, mode=mode)
+                    self._root.meta.replace(staging, component, content, temp=self._names.temp, mode=mode)
                 with suppress(FileNotFoundError):
                     os.rename(component, component, src_dir_fd=staging.fd, dst_dir_fd=data.fd)
             for component in journal.removes:
@@ -155,7 +155,7 @@ class FolderFiles(ResourceState):
 
     def _make_directories(self) -> None:
         """Create the data and staging directories. Sync even if they exist, since their creator may have crashed."""
-        for parent, name in ((self._root.data, self._names.data), (self._root.ours, self._names.next)):
+        for parent, name in ((self._root.data, self._names.data), (self._root.meta, self._names.next)):
             parent.make_subdirectory(name, directory_mode(self._root.file_mode))
             parent.sync()
 
@@ -163,7 +163,7 @@ class FolderFiles(ResourceState):
         return _opened(self._root.data, self._names.data)
 
     def _next(self) -> AbstractContextManager[Directory | None]:
-        return _opened(self._root.ours, self._names.next)
+        return _opened(self._root.meta, self._names.next)
 
 
 @dataclass(frozen=True, slots=True)

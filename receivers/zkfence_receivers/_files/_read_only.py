@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO, TypeVar
 
-from .._receiver import read_beside_holder
+from .._receiver import grantless_read
 from .._streams._snapshot import Snapshot
 from ..words import ReceiverError, Token, Unfenced
 from ._directory import Descriptor, Source
@@ -30,20 +30,20 @@ def inspect(path: Path, timeout: float, resource: str, query: Callable[[Resource
     root = Root.open_to_read(path, timeout)
     if root is None:
         if has_data:
-            raise Unfenced(resource, read_beside_holder(resource, None).stamp, None)
+            raise Unfenced(resource, grantless_read(resource, None).stamp, None)
         return None
     with translated(resource), closing(root):
         root.check_location(resource)
-        if not root.ours.has(names.lock):
+        if not root.meta.has(names.lock):
             # Writers create the lock file before any change, so the result is valid if it still does not exist.
             with suppress(OSError, ReceiverError):
                 result = query(state_of(root, resource))
-                if not root.ours.has(names.lock):
+                if not root.meta.has(names.lock):
                     return result
         with root.locks.share(names.lock, resource) as durable_revision:
             files = state_of(root, resource)
             if durable_revision != files.revision:  # a commit may be visible before it is durable
-                for directory in (root.ours, root.data):
+                for directory in (root.meta, root.data):
                     with suppress(OSError):  # some read-only file systems have no fsync
                         directory.sync()
             return query(files)

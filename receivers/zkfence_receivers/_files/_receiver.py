@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import IO, Literal, TypeVar
 
 from .._mounts import check_file_system, is_read_only
-from .._receiver import ABSENT, EXISTED, Reply, Request, Reset, read_beside_holder
+from .._receiver import ABSENT, EXISTED, Reply, Request, Reset, grantless_read
 from .._shared._durations import Duration, seconds
 from .._shared._paths import local_path
 from .._streams._snapshot import Snapshot
@@ -177,7 +177,7 @@ class FileReceiver(VersionedReceiver):
             return (versions_path(files._root, resource) / files.version, token) if files.version else None
         if not isinstance(files, ResourceFiles):
             raise OtherForm(resource, f"{resource!r} is a folder, which has no snapshots; use claim_folder()")
-        self._judge(files, read_beside_holder(resource, files.mark))
+        self._judge(files, grantless_read(resource, files.mark))
         source = files.committed()
         if source is None:
             return None
@@ -189,12 +189,12 @@ class FileReceiver(VersionedReceiver):
             raise StoreFailed(resource, f"{resource!r}: this receiver was closed; nothing was changed")
         if self._writable is None:
             return _read_only.inspect(self._path, self._lock_timeout, resource, query)
-        ours = self._root.ours
+        meta = self._root.meta
         try:
-            if not ours.has(names.lock) and not ours.has(names.mark):
+            if not meta.has(names.lock) and not meta.has(names.mark):
                 files = state_of(self._root, resource)
                 # Do not create a lock file for an unknown resource. Recheck, in case its first writer just started.
-                if files.mark is None and not ours.has(names.lock):
+                if files.mark is None and not meta.has(names.lock):
                     return query(files)
             with self._locks.hold(names.lock, resource) as lock:
                 return query(current_state(lock, kind_of(self._root, resource), self._root, resource))

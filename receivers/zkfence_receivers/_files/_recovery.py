@@ -56,7 +56,7 @@ def kind_of(root: Root, resource: str) -> type[ResourceState]:
     except UnsafeEntry:
         names = FileNames.of(resource)
         status = root.data.status(names.data)
-        if status is not None and stat.S_ISDIR(status.st_mode) and not root.ours.has(names.mark):
+        if status is not None and stat.S_ISDIR(status.st_mode) and not root.meta.has(names.mark):
             return FolderFiles
         raise
     return file

@@ -50,7 +50,7 @@ class Root:
     """An open file store. ``data`` holds only user data, and ``meta`` is its ``.zkfence`` subdirectory."""
 
     data: Directory
-    ours: Directory
+    meta: Directory
     locks: Locks[Any]
     resets: ResetLog
     keeping: Keeping
@@ -62,28 +62,28 @@ class Root:
         """Open or create a store. Raises `UnsafeStore`, or `StoreBusy` if another process keeps it locked."""
         with _opening(path) as opened:
             data = opened.enter_context(closing(_open_data(path, directory_mode(file_mode))))
-            ours = opened.enter_context(closing(data.subdirectory(META)))
+            meta = opened.enter_context(closing(data.subdirectory(META)))
             mounted = mounted_in(data.path)
-            _check_directories(data, ours, mounted, file_mode)
-            locks = Locks[Any](ours, timeout)
+            _check_directories(data, meta, mounted, file_mode)
+            locks = Locks[Any](meta, timeout)
             with locks.hold(_STORE.lock, str(path)):
-                _check_locks(ours)
-                for directory, name in ((data, META), (ours, _STORE.lock)):
+                _check_locks(meta)
+                for directory, name in ((data, META), (meta, _STORE.lock)):
                     _check_case(directory, name)
-                keeping = _read_keeping(ours, xattrs) or _initialize_store(ours, xattrs)
+                keeping = _read_keeping(meta, xattrs) or _initialize_store(meta, xattrs)
             opened.pop_all()
-            return cls(data, ours, locks, ResetLog(ours, locks), keeping, file_mode, mounted)
+            return cls(data, meta, locks, ResetLog(meta, locks), keeping, file_mode, mounted)
 
     @classmethod
     def open_to_read(cls, path: Path, timeout: float) -> Self | None:
         """Open a store without changing anything. Returns ``None`` if no writer has created it yet."""
         with _opening(path) as opened, suppress(FileNotFoundError):
             data = opened.enter_context(closing(Directory.open(str(path))))
-            ours = data.open_subdirectory(META, opened.enter_context(closing(Descriptor())))
-            if ours is not None and (keeping := _read_keeping(ours, xattrs=True)):
-                locks, mounted = Locks[Any](ours, timeout), mounted_in(data.path)
+            meta = data.open_subdirectory(META, opened.enter_context(closing(Descriptor())))
+            if meta is not None and (keeping := _read_keeping(meta, xattrs=True)):
+                locks, mounted = Locks[Any](meta, timeout), mounted_in(data.path)
                 opened.pop_all()
-                return cls(data, ours, locks, ResetLog(ours, locks), keeping, PRIVATE_FILE, mounted)
+                return cls(data, meta, locks, ResetLog(meta, locks), keeping, PRIVATE_FILE, mounted)
         return None
 
     def check_location(self, resource: str) -> None:
@@ -94,7 +94,7 @@ class Root:
                 f"{resource!r}: {self.data.path}/{name} is a mount point, so it cannot be replaced and its mark is "
                 "not shared. Mount the store's whole directory instead. Nothing was changed",
             )
-        if not (self.ours.is_at(META, self.data) and self.data.is_at(self.data.path)):
+        if not (self.meta.is_at(META, self.data) and self.data.is_at(self.data.path)):
             raise StoreFailed(
                 resource,
                 f"{resource!r}: the store's directory {self.data.path} or its {META} subdirectory was moved, removed "
@@ -107,7 +107,7 @@ class Root:
         encoded, parts = FileNames.of(resource).data, resource.split("/")
         if encoded == resource or parts[0] == META or not {"", ".", ".."}.isdisjoint(parts):
             return
-        if not _exists(self.data, resource) or _exists(self.ours, FileNames.with_stem(parts[0]).mark):
+        if not _exists(self.data, resource) or _exists(self.meta, FileNames.with_stem(parts[0]).mark):
             return  # the path does not exist, or belongs to another resource or folder
         raise StoreFailed(
             resource,
@@ -118,7 +118,7 @@ class Root:
     def close(self) -> None:
         self.locks.close()
         self.data.close()
-        self.ours.close()
+        self.meta.close()
 
 
 @contextmanager
@@ -134,38 +134,38 @@ def _opening(path: Path) -> Iterator[ExitStack]:
         raise _unsafe(path, f"{error}. {SAME_USER}" if isinstance(error, PermissionError) else str(error)) from error
 
 
-def _read_keeping(ours: Directory, xattrs: bool) -> Keeping | None:
+def _read_keeping(meta: Directory, xattrs: bool) -> Keeping | None:
     """Return the store's record location, or ``None`` for a new store. Read-only, so that it works on a full disk."""
-    raw = ours.read(_STORE.mark)
+    raw = meta.read(_STORE.mark)
     if raw is None:
         return None
     try:
         values = json.loads(raw)
         version, keeping = values["v"], Keeping(values["keeping"])
     except (ValueError, TypeError, KeyError) as error:
-        raise _unsafe(ours.path, f"{_STORE.mark} cannot be read ({error}); restore it from a backup") from error
+        raise _unsafe(meta.path, f"{_STORE.mark} cannot be read ({error}); restore it from a backup") from error
     if type(version) is not int or version != FORMAT:
-        raise _unsafe(ours.path, f"it has format {version!r}, but this version reads format {FORMAT}; upgrade zkfence")
-    if keeping is Keeping.XATTR and not (xattrs and _has_attribute(ours, _STORE.mark)):
+        raise _unsafe(meta.path, f"it has format {version!r}, but this version reads format {FORMAT}; upgrade zkfence")
+    if keeping is Keeping.XATTR and not (xattrs and _has_attribute(meta, _STORE.mark)):
         raise _unsafe(
-            ours.path,
+            meta.path,
             f"it stores marks in the extended attribute {ATTRIBUTE}, which is missing from its metadata file. Use a "
             "file system with extended attributes, and preserve them when copying the store (cp -a, rsync -aHX)",
         )
     return keeping
 
 
-def _initialize_store(ours: Directory, xattrs: bool) -> Keeping:
+def _initialize_store(meta: Directory, xattrs: bool) -> Keeping:
     """Initialize a new store, using extended attributes if the file system supports them."""
-    keeping = Keeping.XATTR if xattrs and _supports_xattrs(ours) else Keeping.SIDECAR
-    _write_store(ours, keeping)
+    keeping = Keeping.XATTR if xattrs and _supports_xattrs(meta) else Keeping.SIDECAR
+    _write_store(meta, keeping)
     return keeping
 
 
-def _write_store(ours: Directory, keeping: Keeping) -> None:
+def _write_store(meta: Directory, keeping: Keeping) -> None:
     content = json.dumps({"v": FORMAT, "keeping": keeping}).encode()
-    ours.replace(
-        ours,
+    meta.replace(
+        meta,
         _STORE.mark,
         content,
         temp=_STORE.temp,
@@ -196,8 +196,8 @@ def _open_data(path: Path, mode: int) -> Directory:
     return Directory.open(str(real))
 
 
-def _check_directories(data: Directory, ours: Directory, mounted: frozenset[str], file_mode: int) -> None:
-    status = os.fstat(ours.fd)
+def _check_directories(data: Directory, meta: Directory, mounted: frozenset[str], file_mode: int) -> None:
+    status = os.fstat(meta.fd)
     if status.st_dev != os.fstat(data.fd).st_dev or META in mounted:
         raise _unsafe(data.path, f"{META} is on another file system or mount, so files cannot be renamed into place")
     if status.st_uid != os.geteuid():
@@ -205,26 +205,26 @@ def _check_directories(data: Directory, ours: Directory, mounted: frozenset[str]
             data.path, f"{META} belongs to user {status.st_uid}, but this process runs as {os.geteuid()}. {SAME_USER}"
         )
     if status.st_mode & (_FS_GROUP | stat.S_IWOTH) == _FS_GROUP:
-        _undo_fs_group(data, ours, file_mode)
+        _undo_fs_group(data, meta, file_mode)
     elif status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         raise _unsafe(data.path, f"{META} is writable by other users; remove their write permission")
     if os.fpathconf(data.fd, "PC_NAME_MAX") < MAX_COMPONENT:
         raise _unsafe(data.path, f"its file system does not support file names of {MAX_COMPONENT} bytes")
     if not os.access(".", os.W_OK | os.X_OK, dir_fd=data.fd):
         raise _unsafe(data.path, "it is not writable by this process")
-    for directory in (data, ours):
+    for directory in (data, meta):
         _sync(directory)
 
 
-def _undo_fs_group(data: Directory, ours: Directory, file_mode: int) -> None:
+def _undo_fs_group(data: Directory, meta: Directory, file_mode: int) -> None:
     """Revoke the write access that Kubernetes grants to a Pod's fsGroup each time it mounts a volume."""
     private_data = not file_mode & stat.S_IWGRP
-    for name in os.listdir(ours.fd):  # noqa: PTH208  # takes an fd
-        _deny_group_write(ours.fd, name, files=private_data or name.endswith((".mark", ".lock", _RESETS)))
+    for name in os.listdir(meta.fd):  # noqa: PTH208  # takes an fd
+        _deny_group_write(meta.fd, name, files=private_data or name.endswith((".mark", ".lock", _RESETS)))
         if name.endswith(".mark"):
             _deny_group_write(data.fd, name.removesuffix(".mark"), files=private_data)
     # Do this last, so that an interrupted run is repeated on the next start.
-    os.fchmod(ours.fd, os.fstat(ours.fd).st_mode & ~0o070 | directory_mode(file_mode) & stat.S_IXGRP)
+    os.fchmod(meta.fd, os.fstat(meta.fd).st_mode & ~0o070 | directory_mode(file_mode) & stat.S_IXGRP)
 
 
 def _deny_group_write(parent: int, name: str, *, files: bool) -> None:
@@ -249,16 +249,16 @@ def _check_case(directory: Directory, name: str) -> None:
             raise _unsafe(directory.path, "its file system is case-insensitive, so two resources could share a file")
 
 
-def _check_locks(ours: Directory) -> None:
+def _check_locks(meta: Directory) -> None:
     file = Descriptor()
     try:
-        ours.open_into(file, _STORE.lock, os.O_RDWR)
+        meta.open_into(file, _STORE.lock, os.O_RDWR)
         fcntl.flock(file.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return
     finally:
         file.close()
-    raise _unsafe(ours.path, "flock has no effect on its file system")
+    raise _unsafe(meta.path, "flock has no effect on its file system")
 
 
 def _sync(directory: Directory) -> None:
@@ -268,23 +268,23 @@ def _sync(directory: Directory) -> None:
         raise _unsafe(directory.path, f"its file system cannot fsync a directory ({error})") from error
 
 
-def _supports_xattrs(ours: Directory) -> bool:
+def _supports_xattrs(meta: Directory) -> bool:
     if not hasattr(os, "setxattr"):
         return False
     try:
-        ours.create(_STORE.temp, b"", attribute=_LARGE_TAG)
+        meta.create(_STORE.temp, b"", attribute=_LARGE_TAG)
     except OSError as error:
         # File systems that support only small attributes report ENOSPC.
-        if error.errno in _NO_ATTRIBUTES or (error.errno == errno.ENOSPC and os.fstatvfs(ours.fd).f_bavail > 0):
+        if error.errno in _NO_ATTRIBUTES or (error.errno == errno.ENOSPC and os.fstatvfs(meta.fd).f_bavail > 0):
             return False
         raise
-    ours.discard(_STORE.temp)
+    meta.discard(_STORE.temp)
     return True
 
 
-def _has_attribute(ours: Directory, name: str) -> bool:
+def _has_attribute(meta: Directory, name: str) -> bool:
     try:
-        found = ours.find_attribute(name) if hasattr(os, "getxattr") else None
+        found = meta.find_attribute(name) if hasattr(os, "getxattr") else None
     except OSError as error:
         if error.errno == errno.ENOTSUP:
             return False
@@ -315,8 +315,8 @@ class ResetLog:
     appends it to this log and clears it from the sidecar.
     """
 
-    def __init__(self, ours: Directory, locks: Locks[object]) -> None:
-        self._ours = ours
+    def __init__(self, meta: Directory, locks: Locks[object]) -> None:
+        self._meta = meta
         self._locks = locks
 
     def add(self, record: str) -> None:
@@ -328,14 +328,14 @@ class ResetLog:
             raise OSError(str(busy)) from busy
 
     def _add(self, line: bytes) -> None:
-        content = self._ours.read(_RESETS) or b""
+        content = self._meta.read(_RESETS) or b""
         file = Descriptor()
         try:
-            self._ours.open_into(file, _RESETS, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+            self._meta.open_into(file, _RESETS, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             if line not in content.splitlines():
                 cut_off = content and not content.endswith(b"\n")
                 write_all(file.fd, b"%b%b\n" % (b"\n" if cut_off else b"", line))
             sync_file(file.fd)
         finally:
             file.close()
-        self._ours.sync()
+        self._meta.sync()

@@ -29,29 +29,29 @@ class SidecarFiles(ResourceFiles):
         self._refresh_data_status()
 
     def is_current(self) -> bool:
-        return super().is_current() and self._root.ours.identity(self._names.next) is None
+        return super().is_current() and self._root.meta.identity(self._names.next) is None
 
     @property
     def needs_recovery(self) -> bool:
         if self._journal is not None and (self._journal.content is CommittedState.DELETING or self._journal.reset):
             return True
-        return self._root.ours.has(self._names.next)
+        return self._root.meta.has(self._names.next)
 
     def committed(self) -> Source | None:
         journal = self._journal
         if journal is not None and journal.content is CommittedState.PRESENT and self._next_is_committed(journal):
-            return Source(self._root.ours, self._names.next)
+            return Source(self._root.meta, self._names.next)
         return None if journal is not None and journal.content is CommittedState.DELETING else super().committed()
 
     def recover(self) -> None:
-        journal, ours, names = self._journal, self._root.ours, self._names
-        ours.discard(names.temp)
+        journal, meta, names = self._journal, self._root.meta, self._names
+        meta.discard(names.temp)
         if journal is not None and journal.reset:
             self._root.resets.add(journal.reset)
             journal = replace(journal, reset="")
         if journal is not None and journal.content is CommittedState.PRESENT and self._next_is_committed(journal):
-            ours.move(names.next, self._root.data, names.data)
-        ours.discard(names.next)  # needed even after the move: renaming between two links to one file keeps both
+            meta.move(names.next, self._root.data, names.data)
+        meta.discard(names.next)  # needed even after the move: renaming between two links to one file keeps both
         if journal is not None and journal.content is CommittedState.DELETING:
             self._finish_deletion(journal)
         elif journal is not None:
@@ -91,22 +91,22 @@ class SidecarFiles(ResourceFiles):
         return replace(self._journal, mark=mark, revision=revision, reset="")
 
     def _put_data(self, journal: FileJournal, payload: bytes | Source) -> None:
-        ours, names = self._root.ours, self._names
+        meta, names = self._root.meta, self._names
         # Replace atomically, because NAME.next may hold the only durable copy of an interrupted commit's data.
         # Sync it, because the data must be durable before its commit.
-        ours.replace(ours, names.next, payload, temp=names.temp, mode=self._root.file_mode)
+        meta.replace(meta, names.next, payload, temp=names.temp, mode=self._root.file_mode)
         try:
             if isinstance(payload, Source):
-                digest = payload.staged_digest or Source(ours, names.next).digest()
+                digest = payload.staged_digest or Source(meta, names.next).digest()
             else:
                 digest = digest_of(Action.WRITE, payload)
             self._commit(replace(journal, digest=digest))
         except OSError:
             with suppress(OSError):
-                ours.discard(names.next)
+                meta.discard(names.next)
             raise
         with after_commit():
-            ours.move(names.next, self._root.data, names.data)
+            meta.move(names.next, self._root.data, names.data)
             self._refresh_data_status()
 
     def _finish_deletion(self, journal: FileJournal) -> None:
@@ -115,8 +115,8 @@ class SidecarFiles(ResourceFiles):
         self._refresh_data_status()
 
     def _commit(self, journal: FileJournal) -> None:
-        ours, names = self._root.ours, self._names
-        self._mark_identity = ours.replace(ours, names.mark, encode_record(journal), temp=names.temp)
+        meta, names = self._root.meta, self._names
+        self._mark_identity = meta.replace(meta, names.mark, encode_record(journal), temp=names.temp)
         self._journal, self.mark, self.revision = journal, journal.mark, journal.revision
 
     def _refresh_data_status(self) -> None:
@@ -129,8 +129,8 @@ class SidecarFiles(ResourceFiles):
             self.data = DataStatus.MANAGED
 
     def _next_is_committed(self, journal: FileJournal) -> bool:
-        ours, name = self._root.ours, self._names.next
-        return ours.has(name) and Source(ours, name).digest() == journal.digest
+        meta, name = self._root.meta, self._names.next
+        return meta.has(name) and Source(meta, name).digest() == journal.digest
 
 
 @dataclass(frozen=True, slots=True)

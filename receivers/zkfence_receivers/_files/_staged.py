@@ -52,7 +52,7 @@ class FileStream(StagedStream):
 
     @property
     def source(self) -> Source:
-        return Source(self._root.ours, f"{self._path.parent.name}/{self._path.name}", staged_digest=self.digest)
+        return Source(self._root.meta, f"{self._path.parent.name}/{self._path.name}", staged_digest=self.digest)
 
     def write(self, data: memoryview) -> None:
         with translated(self._resource):

@@ -46,11 +46,11 @@ class ResourceState(ABC):
 
     def is_current(self) -> bool:
         """Return whether the files are unchanged since this object last read or wrote them."""
-        return self._root.ours.identity(self._names.mark) == self._mark_identity
+        return self._root.meta.identity(self._names.mark) == self._mark_identity
 
     @final
     def _read_sidecar(self, kind: type[R]) -> R | None:
-        found = self._root.ours.find(self._names.mark)
+        found = self._root.meta.find(self._names.mark)
         self._mark_identity = None if found is None else found.identity
         if found is None or found.content is None:
             return None

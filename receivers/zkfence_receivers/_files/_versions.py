@@ -41,11 +41,11 @@ _PIN: Final = "snapshot-"
 
 
 def versions_path(root: Root, resource: str) -> Path:
-    return Path(root.ours.path, FileNames.of(resource).versions)
+    return Path(root.meta.path, FileNames.of(resource).versions)
 
 
 def plain_path(root: Root, resource: str) -> Path:
-    return Path(root.ours.path, FileNames.of(resource).plain)
+    return Path(root.meta.path, FileNames.of(resource).plain)
 
 
 def make_versions(root: Root, resource: str, *, plain: bool = False) -> Path:
@@ -53,7 +53,7 @@ def make_versions(root: Root, resource: str, *, plain: bool = False) -> Path:
     root.locks.check_open(resource)
     root.check_location(resource)
     path = (plain_path if plain else versions_path)(root, resource)
-    root.ours.subdirectory(path.name).close()
+    root.meta.subdirectory(path.name).close()
     traverse = directory_mode(root.file_mode) & 0o111
     for directory in (path.parent, path):
         mode = directory.stat().st_mode
@@ -114,7 +114,7 @@ def remove_all(resource: str, paths: list[Path]) -> None:
 def stems_with_versions(root: Root) -> list[str]:
     with translated(""):
         root.check_location("")
-        return [path.stem for path in Path(root.ours.path).iterdir() if path.suffix == ".versions"]
+        return [path.stem for path in Path(root.meta.path).iterdir() if path.suffix == ".versions"]
 
 
 def resource_at(root: Root, stem: str) -> str:
@@ -123,16 +123,16 @@ def resource_at(root: Root, stem: str) -> str:
         with translated(stem):
             if "+" not in stem:
                 return decode_component(stem)
-            record = root.ours.read(FileNames.with_stem(stem).mark) or b""
+            record = root.meta.read(FileNames.with_stem(stem).mark) or b""
             return str(json.loads(record.partition(b"\n")[0])["resource"])
     except (ValueError, TypeError, KeyError) as error:
-        raise MarkCorrupt(stem, f"cannot determine which resource owns {root.ours.path}/{stem}.versions") from error
+        raise MarkCorrupt(stem, f"cannot determine which resource owns {root.meta.path}/{stem}.versions") from error
 
 
 class FileVersions(Versions):
     def __init__(self, root: Root, resource: str, current: Callable[[], tuple[Mark | None, str]]) -> None:
         self._resource = resource
-        self._ours = root.ours
+        self._meta = root.meta
         self._path = versions_path(root, resource)
         self._current = current
         with translated(resource):
@@ -158,12 +158,12 @@ class FileVersions(Versions):
 
     def last_sweep(self) -> bytes | None:
         with translated(self._resource):
-            record = self._ours.read(FileNames.of(self._resource).swept)
+            record = self._meta.read(FileNames.of(self._resource).swept)
             if record is None:
                 return None
-            disk = shutil.disk_usage(self._ours.path)
+            disk = shutil.disk_usage(self._meta.path)
         return None if disk.free < disk.total / 50 else record  # a crashed holder's stage may be filling the disk
 
     def record_sweep(self, record: bytes) -> None:
         with translated(self._resource):
-            self._ours.create(FileNames.of(self._resource).swept, record)
+            self._meta.create(FileNames.of(self._resource).swept, record)

@@ -46,7 +46,7 @@ class XattrFiles(ResourceFiles):
         return self._sidecar is not None and (self._sidecar.is_deleting or self._sidecar.reset != "")
 
     def recover(self) -> None:
-        self._root.ours.discard(self._names.temp)
+        self._root.meta.discard(self._names.temp)
         sidecar = self._sidecar
         if sidecar is not None and sidecar.reset:
             self._root.resets.add(sidecar.reset)
@@ -113,12 +113,12 @@ class XattrFiles(ResourceFiles):
         return tag.token <= sidecar.mark.token or tag.revision < sidecar.base
 
     def _put_sidecar(self, sidecar: SidecarRecord) -> None:
-        ours, names = self._root.ours, self._names
-        self._mark_identity = ours.replace(ours, names.mark, encode_record(sidecar), temp=names.temp)
+        meta, names = self._root.meta, self._names
+        self._mark_identity = meta.replace(meta, names.mark, encode_record(sidecar), temp=names.temp)
         self._sidecar, self.revision = sidecar, max(self.revision, sidecar.revision)
 
     def _put_data(self, tag: Tag, payload: bytes | Source) -> None:
-        self._data_identity = self._root.ours.replace(
+        self._data_identity = self._root.meta.replace(
             self._root.data,
             self._names.data,
             payload,

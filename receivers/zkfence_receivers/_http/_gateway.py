@@ -14,7 +14,7 @@ from typing import Final
 
 from .._health import LOCK, RESOURCE, check_health
 from .._receiver import Receiver, Reply, Request
-from .._request_events import telling
+from .._request_events import timed_request
 from .._shared._secrets import Secret
 from ..words import Action, InvalidStamp, Stamp, StoreFailed, Token, ZkfenceError
 from ..words._admit import floor_of
@@ -122,7 +122,7 @@ class _Endpoints:
         return Response(reply.data, media_type="application/octet-stream", headers=headers)
 
     def _execute(self, request: Request) -> Reply:
-        with telling(self._receiver, request.resource, request.action, request.stamp):
+        with timed_request(self._receiver, request.resource, request.action, request.stamp):
             if request.action is not Action.READ:  # reads are harmless, and some readers hold no lock
                 check_lease(self._is_current, request.stamp, request.resource)
             return self._receiver.perform(request)

@@ -16,9 +16,9 @@ from urllib.parse import urlsplit
 from urllib3.exceptions import HTTPError
 
 from .._health import RESOURCE
-from .._receiver import Receiver, Reply, Request, read_beside_holder
+from .._receiver import Receiver, Reply, Request, grantless_read
 from .._shared._durations import Duration, seconds
-from .._shared._http_connections import open_connections
+from .._shared._http_connections import create_pool
 from ..words import CLAIMS, Action, Mark, ReceiverError, Refused, StoreFailed, check_name
 from ..words._stamp import is_numbered
 from ._errors import NoResponse, not_gateway, read_failed, request_failed, translate
@@ -74,7 +74,7 @@ class HttpReceiver(Receiver):
         return self._max_bytes
 
     def _connect(self) -> None:
-        self._connections = open_connections(self._host, self._port, self._tls)
+        self._connections = create_pool(self._host, self._port, self._tls)
         self._pid = os.getpid()
 
     def close(self) -> None:
@@ -94,7 +94,7 @@ class HttpReceiver(Receiver):
             raise read_failed(resource, lost) from lost
 
     def size(self, resource: str) -> int | None:
-        request = read_beside_holder(resource, self.mark(resource))
+        request = grantless_read(resource, self.mark(resource))
         _, path = METHODS[Action.READ]
         try:
             response = self._send("HEAD", path, resource, request.stamp.to_headers())

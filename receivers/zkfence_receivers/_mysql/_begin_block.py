@@ -20,7 +20,7 @@ from ._connections import MySQLSession, begin_statements
 from ._errors import is_lock_timeout, is_retryable
 from ._floors import floor_above
 from ._protocol import lock_marks, translated
-from ._settings import Settings
+from ._settings import MySQLSettings
 
 _SAVEPOINT: Final = "SAVEPOINT zkfence"
 
@@ -28,7 +28,7 @@ _SAVEPOINT: Final = "SAVEPOINT zkfence"
 @dataclass(slots=True)
 class BlockOpener:
     session: MySQLSession
-    settings: Settings
+    settings: MySQLSettings
     cache: MarkCache
     block: TransactionBlock
     isolation: str

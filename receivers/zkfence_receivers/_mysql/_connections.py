@@ -14,13 +14,13 @@ from weakref import WeakSet
 import pymysql
 from pymysql.cursors import Cursor
 
-from .._fork import tell_of_forks
+from .._fork import register_fork_hook
 from .._sql._connection_limit import ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 from ._commit_watch import CommitWatch
 from ._errors import driver_error, is_from_driver, is_lost, is_retryable
-from ._settings import VARIABLES, Settings, set_session, text_of
+from ._settings import VARIABLES, MySQLSettings, set_session, text_of
 from ._tables import TABLE
 
 Connection: TypeAlias = "pymysql.Connection[Any]"
@@ -44,7 +44,7 @@ class MySQLSession:
     ``named_locks`` are those that a block may hold, or ``None`` if there is nothing to `release`.
     """
 
-    def __init__(self, connect: Connect, settings: Settings, *, for_users: bool) -> None:
+    def __init__(self, connect: Connect, settings: MySQLSettings, *, for_users: bool) -> None:
         self._connect = connect
         self._settings = settings
         self.for_users = for_users
@@ -240,15 +240,15 @@ def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[
 class MySQLSessionPool:
     """A thread-safe pool that opens sessions on demand and keeps up to the receiver's limit for reuse."""
 
-    def __init__(self, connect: Connect, settings: Settings, limit: ConnectionLimit) -> None:
+    def __init__(self, connect: Connect, settings: MySQLSettings, limit: ConnectionLimit) -> None:
         self._make = partial(MySQLSession, connect, settings)
         self.limit = limit
         self._idle: list[MySQLSession] = []
         self._closed = False
-        self.leave_to_parent()
-        tell_of_forks(self)
+        self.reset_after_fork()
+        register_fork_hook(self)
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         _inherited.extend(self._idle)
         self._idle = []
         self._borrowed: WeakSet[MySQLSession] = WeakSet()

@@ -20,7 +20,7 @@ from . import _tables
 from ._connections import MySQLSession, MySQLSessionPool
 from ._errors import code_of, is_retryable
 from ._routines import FIRST_ERROR
-from ._settings import Settings
+from ._settings import MySQLSettings
 
 _SQLSTATE: Final = REJECTIONS["stale-token"].sqlstate
 _STALE: Final = FIRST_ERROR + int(_SQLSTATE[2:])
@@ -76,7 +76,7 @@ _DELETE: Final = "DELETE FROM {0}.zkfence_resources WHERE resource IN (<list>) A
 _CLEAR: Final = "UPDATE {0}.zkfence_resources SET mark = NULL WHERE resource = %s"
 
 
-def floor_above(session: MySQLSession, settings: Settings, request: Request) -> Token | None:
+def floor_above(session: MySQLSession, settings: MySQLSettings, request: Request) -> Token | None:
     """Return the floor if the request's token is below it. The resource's row must be locked and have no mark.
 
     This probes the trigger with a temporary mark, because workers may lack the privilege to read the floors.

@@ -11,7 +11,7 @@ from .._sql._lost_responses import ConnectionLost
 from .._sql._orm import AUTOCOMMIT, WRONG_DRIVER, Joined
 from ._connections import MySQLSession, T
 from ._errors import IN_A_TRANSACTION, code_of, is_from_driver
-from ._settings import Settings, set_session, text_of
+from ._settings import MySQLSettings, set_session, text_of
 
 _DRIVERS: Final = "PyMySQL or mysqlclient (SQLAlchemy: mysql+pymysql:// or mysql+mysqldb://)"
 _SERVER: Final = ("hostname", "port")
@@ -20,7 +20,7 @@ _SERVER: Final = ("hostname", "port")
 class JoinedSession(MySQLSession):
     """A session on an ORM's connection. `close` restores the connection's settings and leaves it open."""
 
-    def __init__(self, joined: Joined, settings: Settings) -> None:
+    def __init__(self, joined: Joined, settings: MySQLSettings) -> None:
         raw = joined.connection
         if not is_from_driver(raw):
             raise TypeError(WRONG_DRIVER.format(_DRIVERS, type(raw).__module__))

@@ -15,7 +15,7 @@ from .._sql._open_blocks import resources_fenced_by
 from ._connections import MySQLSession
 from ._errors import READ_ONLY_TRANSACTION, code_of, is_from_driver, translate
 from ._receiver import MySQLReceiver
-from ._settings import Settings
+from ._settings import MySQLSettings
 
 _ADD: Final = "INSERT INTO {0}.zkfence_outbox (`key`, resource, body, added) VALUES (%s, %s, %s, utc_timestamp(6))"
 _NOT_ALLOWED: Final = (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR)
@@ -24,7 +24,7 @@ _NOT_ALLOWED: Final = (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR)
 class _BlockSession(MySQLSession):
     """A session that wraps the connection of an open ``transaction()`` block."""
 
-    def __init__(self, connection: Any, settings: Settings) -> None:
+    def __init__(self, connection: Any, settings: MySQLSettings) -> None:
         super().__init__(lambda: connection, settings, for_users=True)
         self._connection = connection
 
@@ -49,7 +49,7 @@ class OutboxBackend:
     def is_connection(self, value: object) -> bool:
         return is_from_driver(value)
 
-    def ask(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
+    def run_query(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
         try:
             with self._store._sessions.borrow() as session:
                 return session.run_first(statement, *parameters).fetchall()
@@ -80,5 +80,5 @@ class OutboxBackend:
 
     @cached_property
     def max_bytes(self) -> int:
-        [found] = self.ask("SELECT {1}")
-        return self._settings.judge(self._relay, found)
+        [found] = self.run_query("SELECT {1}")
+        return self._settings.check_server(self._relay, found)

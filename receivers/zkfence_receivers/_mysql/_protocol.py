@@ -19,7 +19,7 @@ from . import _tables
 from ._connections import DEFAULT_ISOLATION, MySQLSession, MySQLSessionPool, begin_statements
 from ._errors import LOCK_WAIT_TIMEOUT, is_lock_timeout, is_retryable, translate
 from ._floors import below_floor, floor_above, floors
-from ._settings import Settings, text_of
+from ._settings import MySQLSettings, text_of
 
 T = TypeVar("T")
 
@@ -34,7 +34,7 @@ class LockedRow(NamedTuple):
 
 def lock_marks(
     session: MySQLSession,
-    settings: Settings,
+    settings: MySQLSettings,
     resources: Sequence[str],
     isolation: str = DEFAULT_ISOLATION,
     *,
@@ -55,7 +55,7 @@ def lock_marks(
     rows = []
     for resource, (mark, facts) in zip(resources, session.start(begin), strict=True):
         acquired, has_data, *server = text_of(facts).split(",")
-        max_bytes = settings.judge(resource, server)
+        max_bytes = settings.check_server(resource, server)
         if acquired != "1":
             error = pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "a block that ended its transaction is still open")
             raise translate(resource, error)
@@ -74,7 +74,7 @@ def _put_both(session: MySQLSession, resource: str, mark: Mark, data: bytes | No
 class MySQLProtocol:
     """Executes the requests of one receiver. Thread-safe."""
 
-    def __init__(self, sessions: MySQLSessionPool, settings: Settings) -> None:
+    def __init__(self, sessions: MySQLSessionPool, settings: MySQLSettings) -> None:
         self._sessions = sessions
         self._settings = settings
         self.cache = MarkCache()
@@ -92,7 +92,7 @@ class MySQLProtocol:
         """Check the server's settings and return its version."""
         with self._sessions.borrow() as session, translated(""):
             [found] = session.run_first("SELECT {1}").fetchall()
-            self._settings.judge("", found)
+            self._settings.check_server("", found)
             return session.connection.get_server_info()
 
     def mark(self, resource: str) -> Mark | None:

@@ -11,17 +11,17 @@ from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration
 from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._sql._job import Grants, Job
-from .._sql._orm import OWN_LEVEL, DjangoConnection, Joined, Session, orm_block, watch_orms
+from .._sql._orm import OWN_LEVEL, DjangoConnection, Joined, SqlAlchemySession, orm_block, watch_orms
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _floors, _protected_tables, _routines, _tables
 from ._connections import DEFAULT_ISOLATION, Connect, Connection, MySQLSessionPool
 from ._protocol import MySQLProtocol
-from ._settings import Settings
+from ._settings import MySQLSettings
 from ._transaction import ISOLATION_LEVELS, IsolationLevel, TransactionRunner
-from ._url import connecting_to
+from ._url import connection_factory
 
-S = TypeVar("S", bound=Session | DjangoConnection)
+S = TypeVar("S", bound=SqlAlchemySession | DjangoConnection)
 
 
 class MySQLReceiver(Receiver):
@@ -75,8 +75,8 @@ class MySQLReceiver(Receiver):
                 "expected a URL (mysql://user@host/database) or a function that opens connections (lambda: "
                 f"pymysql.connect(…)), got {kind}"
             )
-        settings = Settings.of(lock_timeout, idle_timeout, durability)
-        self._connect = connecting_to(database) if isinstance(database, str) else database
+        settings = MySQLSettings.of(lock_timeout, idle_timeout, durability)
+        self._connect = connection_factory(database) if isinstance(database, str) else database
         limit = ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, settings.lock_timeout)
         self._sessions = MySQLSessionPool(self._connect, settings, limit)
         self._requests = MySQLProtocol(self._sessions, settings)
@@ -144,10 +144,10 @@ class MySQLReceiver(Receiver):
         return self._requests.check()
 
     def claim(self, resource: str, grant: Claimant | Stamp) -> MySQLHandle:
-        return MySQLHandle(self, resource, self._take(Action.CLAIM, resource, grant))
+        return MySQLHandle(self, resource, self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     def adopt(self, resource: str, grant: Claimant | Stamp) -> MySQLHandle:
-        return MySQLHandle(self, resource, self._take(Action.ADOPT, resource, grant))
+        return MySQLHandle(self, resource, self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     @overload
     def transaction(
@@ -172,7 +172,7 @@ class MySQLReceiver(Receiver):
         resource: str | Grants,
         grant: Claimant | Stamp | None = None,
         /,
-        session: Session | DjangoConnection | None = None,
+        session: SqlAlchemySession | DjangoConnection | None = None,
         *,
         isolation_level: IsolationLevel = "REPEATABLE READ",
     ) -> contextlib.AbstractContextManager[Any]:
@@ -259,7 +259,10 @@ class MySQLHandle(Handle):
     def transaction(self, session: S) -> contextlib.AbstractContextManager[S]: ...
 
     def transaction(
-        self, session: Session | DjangoConnection | None = None, *, isolation_level: IsolationLevel = "REPEATABLE READ"
+        self,
+        session: SqlAlchemySession | DjangoConnection | None = None,
+        *,
+        isolation_level: IsolationLevel = "REPEATABLE READ",
     ) -> contextlib.AbstractContextManager[Any]:
         """Run your own SQL in a transaction that locks the resource's mark.
 

@@ -20,7 +20,7 @@ _OVERHEAD: Final = 64 * 1024  # bytes reserved for the rest of the statement
 
 
 @dataclass(slots=True)
-class Settings:
+class MySQLSettings:
     """A receiver's timeouts, in whole seconds as the server requires. Durability is checked whenever a mark is locked,
     because administrators often relax those settings temporarily for bulk loads.
 
@@ -34,7 +34,7 @@ class Settings:
     database: str = ""
 
     @classmethod
-    def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> Settings:
+    def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> MySQLSettings:
         lock_timeout, idle_timeout = seconds(lock_timeout, "lock_timeout"), seconds(idle_timeout, "idle_timeout")
         if durability not in ("verify", "asserted"):
             raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
@@ -113,7 +113,7 @@ class Settings:
             "AND CONCAT(@@innodb_doublewrite) NOT IN ('0', 'OFF', 'DETECT_ONLY')"
         )
 
-    def judge(self, resource: str, row: Sequence[object]) -> int:
+    def check_server(self, resource: str, row: Sequence[object]) -> int:
         """Raise `UnsafeStore` if the settings are not durable. Return the maximum size of a value in bytes."""
         packet, *rest = map(text_of, row)
         if self.verify and (problems := _problems(*rest)):

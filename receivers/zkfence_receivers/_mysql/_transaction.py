@@ -10,14 +10,14 @@ import pymysql
 
 from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, annotate_outcome
 from .._sql._open_blocks import OpenBlock
-from .._sql._orm import Joined, warning_of_orm_writes
+from .._sql._orm import Joined, orm_write_guard
 from ..words import OutcomeUnknown, ReceiverError, StoreFailed
 from ._begin_block import BlockOpener
 from ._connections import Connection, MySQLSession, MySQLSessionPool
 from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, is_retryable
 from ._orm_connection import JoinedSession
 from ._protocol import MySQLProtocol
-from ._settings import Settings
+from ._settings import MySQLSettings
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
@@ -26,7 +26,7 @@ ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 class TransactionRunner:
     """Runs the ``transaction()`` blocks of one receiver. Thread-safe."""
 
-    def __init__(self, sessions: MySQLSessionPool, settings: Settings, requests: MySQLProtocol) -> None:
+    def __init__(self, sessions: MySQLSessionPool, settings: MySQLSettings, requests: MySQLProtocol) -> None:
         self._sessions = sessions
         self._settings = settings
         self._requests = requests
@@ -42,7 +42,7 @@ class TransactionRunner:
             marks = self._requests.retry(block.resource, opener.run)
             opened = OpenBlock(resources, session.connection)
             try:
-                with opened, warning_of_orm_writes(block.resource), session.watch.watching(session.connection):
+                with opened, orm_write_guard(block.resource), session.watch.watching(session.connection):
                     yield session.connection
             except Exception as error:
                 if not opened.inherited:

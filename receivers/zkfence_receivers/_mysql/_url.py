@@ -24,7 +24,7 @@ _PORT: Final = 3306
 _TCP_TIMEOUTS: Final = {"TCP_USER_TIMEOUT": 20_000, "TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
 
-def connecting_to(url: str) -> Connect:
+def connection_factory(url: str) -> Connect:
     """Return a function that connects to ``url``. Raises ValueError, which never includes the password."""
     options = _options(url)
     # Copy a template, because PyMySQL's constructor loads the system's CA certificates, which dominates the cost.

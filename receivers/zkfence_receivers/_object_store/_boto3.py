@@ -21,10 +21,10 @@ from botocore.exceptions import (
 
 from .._versions._manifest import Entry
 from ._backoff import Backoff
-from ._errors import Failed, FailureKind, kind_of
+from ._errors import CallFailed, FailureKind, kind_of
 from ._lifecycle import ARCHIVE_CLASSES
 from ._multipart import MultipartUpload
-from ._objects import Found, Objects
+from ._objects import ObjectContent, Objects
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
@@ -72,12 +72,14 @@ class BotoObjects(Objects):
     def without_retries(self) -> BotoObjects:
         return BotoObjects(self._client, self._bucket, self._body_options, Backoff(0))
 
-    def get(self, key: str, part: range | None = None) -> Found | None:
-        def load(**arguments: Any) -> Found:
+    def get(self, key: str, part: range | None = None) -> ObjectContent | None:
+        def load(**arguments: Any) -> ObjectContent:
             response = self._client.get_object(**arguments)
             with contextlib.closing(response["Body"]) as stream:
                 data = stream.read()
-            return Found(data, response["ETag"], int(response.get("ContentRange", "").partition("/")[2] or len(data)))
+            return ObjectContent(
+                data, response["ETag"], int(response.get("ContentRange", "").partition("/")[2] or len(data))
+            )
 
         if part is None:
             return self._find(load, Key=key)
@@ -165,7 +167,7 @@ class BotoObjects(Objects):
         """Return the bucket's lifecycle rules, and the default size in bytes below which objects are not archived."""
         try:
             response = self._call(self._client.get_bucket_lifecycle_configuration)
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.code == "NoSuchLifecycleConfiguration":
                 return [], 0
             raise
@@ -175,22 +177,22 @@ class BotoObjects(Objects):
     def _call(self, call: Callable[..., T], *positional: Any, **named: Any) -> T:
         return super()._call(call, *positional, Bucket=self._bucket, **named)
 
-    def _classify(self, error: Exception, *, repeated: bool) -> Failed:
-        return failed_call(error, repeated=repeated)
+    def _classify(self, error: Exception, *, repeated: bool) -> CallFailed:
+        return classify_error(error, repeated=repeated)
 
 
-def failed_call(error: Exception, *, repeated: bool = False) -> Failed:
+def classify_error(error: Exception, *, repeated: bool = False) -> CallFailed:
     """Classify a boto3 error. boto3 retries internally, so the error describes only the last attempt."""
     if isinstance(error, _CLIENT_SIDE_ERRORS):
-        return Failed(error, FailureKind.REJECTED, type(error).__name__, repeated=repeated)
+        return CallFailed(error, FailureKind.REJECTED, type(error).__name__, repeated=repeated)
     if not isinstance(error, ClientError):
-        return Failed(error, FailureKind.TRANSIENT, type(error).__name__, repeated=repeated)
+        return CallFailed(error, FailureKind.TRANSIENT, type(error).__name__, repeated=repeated)
     code = error.response.get("Error", {}).get("Code", "")
     metadata = error.response.get("ResponseMetadata")
     status = metadata["HTTPStatusCode"] if metadata else 0
     retried = bool(metadata and metadata.get("RetryAttempts", 0))
     kind = _KINDS.get(code) or kind_of(status)
-    return Failed(error, kind, code, status=status, repeated=repeated or retried, answered=True)
+    return CallFailed(error, kind, code, status=status, repeated=repeated or retried, answered=True)
 
 
 def check_client(client: object) -> None:

@@ -51,7 +51,7 @@ _WITHOUT_CHECKSUMS: Final = (
 )
 
 
-def translate(resource: str, failed: Failed) -> ReceiverError:
+def translate(resource: str, failed: CallFailed) -> ReceiverError:
     """Return the public error for a request that certainly changed nothing."""
     where = f"{resource!r}: " if resource else ""
     if failed.code in ("NotImplemented", "InvalidArgument") and "checksum" in str(failed).lower():
@@ -78,11 +78,11 @@ def translated(resource: str) -> Iterator[None]:
     """Convert failures that changed nothing to public errors."""
     try:
         yield
-    except Failed as failed:
+    except CallFailed as failed:
         raise translate(resource, failed) from failed.error
 
 
-class Failed(Exception):
+class CallFailed(Exception):
     """A failed call to the store. Internal: the receiver translates it to a public error.
 
     ``unclear``: an attempt may have been applied despite the error. ``repeated``: the client or the receiver sent the

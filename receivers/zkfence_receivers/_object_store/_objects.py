@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 
 from .._versions._manifest import Entry
 from ._backoff import Backoff
-from ._errors import Failed, FailureKind
+from ._errors import CallFailed, FailureKind
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ _log: Final = logging.getLogger("zkfence")
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ObjectContent:
     """An object's content and ETag (its generation on Google Cloud Storage)."""
 
     data: bytes
@@ -74,7 +74,7 @@ class Objects(ABC):
         """Return a copy that does not retry throttled calls."""
 
     @abstractmethod
-    def get(self, key: str, part: range | None = None) -> Found | None:
+    def get(self, key: str, part: range | None = None) -> ObjectContent | None:
         """Return the object or a byte range of it, or ``None`` if it does not exist."""
 
     @abstractmethod
@@ -133,7 +133,7 @@ class Objects(ABC):
         """Delete ``keys`` in batches, and yield those that still need an individual `delete`, which reports errors."""
         for start in range(0, len(keys), 1000):
             left = keys[start : start + 1000]
-            with suppress(Failed):  # not every store supports batch deletion
+            with suppress(CallFailed):  # not every store supports batch deletion
                 left = self._delete_batch(left) if len(left) > 1 else left
             yield from left
 
@@ -142,7 +142,7 @@ class Objects(ABC):
         """Create a body with the user's options, on the condition that the key does not exist."""
 
     @abstractmethod
-    def _classify(self, error: Exception, *, repeated: bool) -> Failed:
+    def _classify(self, error: Exception, *, repeated: bool) -> CallFailed:
         """Classify an exception raised by the client."""
 
     def put_body(self, key: str, data: bytes) -> None:
@@ -150,7 +150,7 @@ class Objects(ABC):
         try:
             # The key is unique, but a bucket policy may require conditional writes.
             self._create_body(key, data)
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.kind is not FailureKind.CONDITION or self.size(key) != len(data):
                 raise  # otherwise, an earlier attempt of this request created the object
 
@@ -159,14 +159,14 @@ class Objects(ABC):
         if self._is_reachable:
             try:
                 self.delete(key)
-            except Failed as failed:
+            except CallFailed as failed:
                 _log.warning("could not delete the unused object %r: %s", key, failed)
 
     def _find(self, call: Callable[..., T], *positional: Any, **named: Any) -> T | None:
         """Like `_call`, but return ``None`` if the object does not exist."""
         try:
             return self._call(call, *positional, **named)
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.kind is FailureKind.MISSING:
                 return None
             raise

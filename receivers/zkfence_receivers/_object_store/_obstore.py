@@ -22,8 +22,8 @@ from obstore.store import AzureStore, GCSStore, MemoryStore
 
 from .._versions._manifest import Entry
 from ._backoff import Backoff
-from ._errors import Failed, FailureKind, kind_of
-from ._objects import Found, Objects, Upload
+from ._errors import CallFailed, FailureKind, kind_of
+from ._objects import ObjectContent, Objects, Upload
 
 T = TypeVar("T")
 AnyStore: TypeAlias = AzureStore | GCSStore | MemoryStore
@@ -60,10 +60,10 @@ class ObstoreObjects(Objects):
     def without_retries(self) -> ObstoreObjects:
         return ObstoreObjects(self._store, Backoff(0))
 
-    def get(self, key: str, part: range | None = None) -> Found | None:
-        def load() -> Found:
+    def get(self, key: str, part: range | None = None) -> ObjectContent | None:
+        def load() -> ObjectContent:
             result = obstore.get(self._store, key, options={"range": (part.start, part.stop)} if part else None)
-            return Found(bytes(result.bytes()), str(result.meta[self._condition]), result.meta["size"])
+            return ObjectContent(bytes(result.bytes()), str(result.meta[self._condition]), result.meta["size"])
 
         return self._find(load)
 
@@ -92,7 +92,7 @@ class ObstoreObjects(Objects):
     def has(self, key: str) -> bool:
         try:
             return self.size(key) is not None
-        except Failed as failed:
+        except CallFailed as failed:
             if isinstance(failed.error, ValueError):
                 return False  # obstore cannot address this key
             raise
@@ -141,7 +141,7 @@ class ObstoreObjects(Objects):
         _check_process()
         return super()._call(call, *positional, **named)
 
-    def _classify(self, error: Exception, *, repeated: bool) -> Failed:
+    def _classify(self, error: Exception, *, repeated: bool) -> CallFailed:
         text = str(error)
         # Only an HTTP error has a status and a response body. Its text starts with the key, which can contain anything.
         _, is_http, response = text.partition(_DETAILS)[0].rpartition("Server returned non-2xx ")
@@ -152,7 +152,7 @@ class ObstoreObjects(Objects):
         code = type(error).__name__
         if any(marker in response for marker in _NO_BUCKET):
             kind, code = FailureKind.REJECTED, "NoSuchBucket"
-        return Failed(
+        return CallFailed(
             error,
             kind,
             code,
@@ -194,7 +194,7 @@ def _check_process() -> None:
     global _owner_pid
     _owner_pid = _owner_pid or os.getpid()
     if _owner_pid != os.getpid():
-        raise Failed(RuntimeError("nothing was sent"), FailureKind.REJECTED, "ForkedProcess")
+        raise CallFailed(RuntimeError("nothing was sent"), FailureKind.REJECTED, "ForkedProcess")
 
 
 def check_store(store: object) -> AnyStore:

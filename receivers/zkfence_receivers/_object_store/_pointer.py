@@ -42,7 +42,7 @@ class Pointer:
         history = (_NO_POINTER,) if before is None else before.history
         return cls(mark, body, (*history[1 - HISTORY :], secrets.token_hex(8)), is_dataset)
 
-    def fate(self, current: Pointer | None) -> Fate:
+    def outcome(self, current: Pointer | None) -> WriteOutcome:
         """Return the outcome of writing this pointer, given the ``current`` pointer that was read afterwards.
 
         This is sound because a conditional write replaces exactly one predecessor, and no pointer value ever recurs.
@@ -50,10 +50,10 @@ class Pointer:
         before, own = self.history[-2:]
         found = (_NO_POINTER,) if current is None else current.history
         if own in found:
-            return Fate.APPLIED
+            return WriteOutcome.APPLIED
         if found[-1] == before:
-            return Fate.OPEN
-        return Fate.NEVER if before in found else Fate.UNKNOWN
+            return WriteOutcome.PENDING
+        return WriteOutcome.SUPERSEDED if before in found else WriteOutcome.UNKNOWN
 
     def to_json(self) -> bytes:
         """Serialize the pointer as versioned JSON."""
@@ -97,12 +97,12 @@ class Body:
         return self.key.rpartition("/")[2]
 
 
-class Fate(enum.Enum):
+class WriteOutcome(enum.Enum):
     """The outcome of a conditional pointer write."""
 
     APPLIED = "applied"
-    OPEN = "open"  # not applied yet, but an attempt in flight still could be
-    NEVER = "never"  # not applied, and another change has replaced its predecessor
+    PENDING = "pending"  # not applied yet, but an attempt in flight still could be
+    SUPERSEDED = "superseded"  # not applied, and another change has replaced its predecessor
     UNKNOWN = "unknown"  # the history no longer reaches back far enough
 
 

@@ -8,7 +8,7 @@ from concurrent.futures import wait
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from ._errors import Failed, FailureKind
+from ._errors import CallFailed, FailureKind
 from ._objects import Objects
 from ._pointer import probe_key
 from ._threads import in_thread
@@ -49,7 +49,7 @@ def _try_write(objects: Objects, key: str, data: bytes, etag: str | None) -> boo
     """Return whether a conditional write succeeded. Raises `CallFailed` for errors other than a failed condition."""
     try:
         objects.replace(key, data, etag)
-    except Failed as failed:
+    except CallFailed as failed:
         if failed.kind in (FailureKind.CONDITION, FailureKind.MISSING):
             return False
         raise
@@ -66,7 +66,7 @@ def _race_writes(objects: Objects, key: str, etag: str | None) -> None:
             start.wait()
         try:
             return _try_write(client, key, data, etag)
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.busy:
                 return False
             raise

@@ -8,7 +8,7 @@ from abc import abstractmethod
 from typing import IO, Literal
 from urllib.parse import unquote
 
-from .._receiver import Reply, Request, Reset, read_beside_holder
+from .._receiver import Reply, Request, Reset, grantless_read
 from .._shared._durations import Duration, seconds
 from .._streams._snapshot import Snapshot
 from .._versions._manifest import dataset_snapshot
@@ -26,7 +26,7 @@ from ..words import (
     check_name,
 )
 from ._backoff import Backoff
-from ._errors import Failed, InDoubt, busy, translated
+from ._errors import CallFailed, InDoubt, busy, translated
 from ._objects import Objects
 from ._pointer import Body, Keys, Pointer, check_prefix
 from ._probe import ProbeFailed, probe
@@ -90,7 +90,7 @@ class BucketReceiver(VersionedReceiver):
         stored, objects = self._stored(resource), self._connect()
         with translated(resource):
             state = stored.state()
-            read_beside_holder(resource, state.mark).judge(state.mark, data_present=state.present)
+            grantless_read(resource, state.mark).judge(state.mark, data_present=state.present)
             if state.pointer is None or (body := state.body) is None:
                 return None
             token = state.pointer.mark.written
@@ -142,7 +142,7 @@ class BucketReceiver(VersionedReceiver):
                 raise ReceiverError(
                     resource, f"{resource!r}: the outcome of the reset is unknown ({error}); check the mark"
                 ) from error
-            except (Failed, ReceiverError):
+            except (CallFailed, ReceiverError):
                 stored.discard_reset_record(record)
                 raise
 

@@ -12,9 +12,9 @@ from .._streams._staged import staged_in
 from .._versions._manifest import Manifest, decode_manifest, total_size
 from .._versions._sweep import version_removed
 from ..words import Action, Mark, MarkCorrupt, ReceiverError, Stamp, StoreFailed, Verdict, with_reply
-from ._errors import Failed, FailureKind, InDoubt, busy, translate
+from ._errors import CallFailed, FailureKind, InDoubt, busy, translate
 from ._objects import Objects
-from ._pointer import Body, Fate, Keys, Pointer
+from ._pointer import Body, Keys, Pointer, WriteOutcome
 from ._staged import ObjectDataset, ObjectStream
 
 
@@ -27,25 +27,25 @@ class StoredResource:
         self.resource = resource
         self.backoff = objects.backoff
 
-    def pointer(self) -> State:
+    def pointer(self) -> PointerState:
         """Read only the pointer, without checking for a plain object. Raises `MarkCorrupt`."""
         found = self._objects.get(self._keys.pointer)
         if found is None:
-            return State(None)
+            return PointerState(None)
         pointer = Pointer.from_json(found.data, self.resource)
         if pointer.body is not None and self._keys.token_of(pointer.body.key) is None:
             raise MarkCorrupt(
                 self.resource, f"the pointer refers to {pointer.body.key!r}, which does not belong to this resource"
             )
-        return State(pointer, found.etag)
+        return PointerState(pointer, found.etag)
 
-    def state(self) -> State:
+    def state(self) -> PointerState:
         """Read the full state. Raises `MarkCorrupt` if the pointer is invalid, or is missing although bodies exist."""
         state = self.pointer()
         if state.pointer is not None:
             return state
         if self._objects.size(self._keys.plain) is not None:
-            return State(None, plain=True)
+            return PointerState(None, plain=True)
         if not self._objects.any(self._keys.bodies):
             self._check_unencoded()
             return state
@@ -94,7 +94,7 @@ class StoredResource:
         body = Body(self._keys.new_body(stamp), len(data), hashlib.sha256(data).hexdigest())
         try:
             self._objects.put_body(body.key, data)
-        except Failed:
+        except CallFailed:
             self._objects.discard(body.key)
             raise
         return body
@@ -105,7 +105,7 @@ class StoredResource:
         try:
             self._objects.copy(self._keys.plain, key)
             size = self._objects.size(key)
-        except Failed as failed:
+        except CallFailed as failed:
             self._objects.discard(key)
             if failed.kind is FailureKind.MISSING:
                 return None
@@ -124,7 +124,7 @@ class StoredResource:
         """Record that ``body`` is being replaced. Call this before the swap, or a sweep may treat it as abandoned."""
         try:
             self._objects.replace(f"{self._keys.replaced}{body.version}.{time.time_ns()}", b"{}", None)
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.kind is not FailureKind.CONDITION:  # a conflict means that an earlier attempt wrote the marker
                 raise
 
@@ -137,7 +137,7 @@ class StoredResource:
     def discard_reset_record(self, key: str) -> None:
         self._objects.discard(key)
 
-    def swap(self, state: State, pointer: Pointer) -> bool:
+    def swap(self, state: PointerState, pointer: Pointer) -> bool:
         """Replace ``state``'s pointer with ``pointer``. Returns ``False`` if the write was not and never will be
         applied.
 
@@ -150,41 +150,41 @@ class StoredResource:
         while True:
             try:
                 self._objects.replace(self._keys.pointer, pointer.to_json(), state.etag)
-            except Failed as failed:
+            except CallFailed as failed:
                 unclear |= failed.unclear
-                fate, failure = self._fate(pointer, unclear), failed
+                outcome, failure = self._resolve_outcome(pointer, unclear), failed
             else:
                 return True
-            if fate is not Fate.OPEN:
-                return fate is Fate.APPLIED
+            if outcome is not WriteOutcome.PENDING:
+                return outcome is WriteOutcome.APPLIED
             if failure.kind is FailureKind.REJECTED or self.backoff.expired:
                 if unclear:
                     raise InDoubt(str(failure)) from failure.error
                 raise self._final_error(failure) from failure.error
             self.backoff.pause()
 
-    def _fate(self, pointer: Pointer, unclear: bool) -> Fate:
+    def _resolve_outcome(self, pointer: Pointer, unclear: bool) -> WriteOutcome:
         """Determine the outcome of a failed pointer write. Never returns `WriteOutcome.UNKNOWN`."""
         try:
-            fate = pointer.fate(self.pointer().pointer)
-        except (Failed, MarkCorrupt) as error:
+            outcome = pointer.outcome(self.pointer().pointer)
+        except (CallFailed, MarkCorrupt) as error:
             if unclear:
                 raise InDoubt(str(error)) from error
             raise
-        if fate is not Fate.UNKNOWN:
-            return fate
+        if outcome is not WriteOutcome.UNKNOWN:
+            return outcome
         if unclear:
             raise InDoubt("too many other changes have been accepted since then to determine the outcome")
-        return Fate.NEVER  # the store rejected every attempt
+        return WriteOutcome.SUPERSEDED  # the store rejected every attempt
 
-    def _final_error(self, failure: Failed) -> ReceiverError:
+    def _final_error(self, failure: CallFailed) -> ReceiverError:
         if failure.kind is FailureKind.REJECTED:
             return translate(self.resource, failure)
         return busy(self.resource)
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class PointerState:
     """A resource as read from the store: a pointer and its ETag, a ``plain`` object without a pointer, or neither."""
 
     pointer: Pointer | None
@@ -227,7 +227,7 @@ class Change:
                 if self._backoff.expired:
                     raise busy(self._request.resource)
                 self._backoff.pause()
-        except (Failed, ReceiverError):
+        except (CallFailed, ReceiverError):
             # Keep the body after InDoubt or an interrupt, because the pointer write may still be applied.
             self._discard_unused_body()
             raise
@@ -268,7 +268,7 @@ class Change:
                 )
         return done if applied else None
 
-    def _swap(self, state: State, mark: Mark, body: Body | None) -> bool:
+    def _swap(self, state: PointerState, mark: Mark, body: Body | None) -> bool:
         replaced = state.body if state.body != body else None
         if replaced and self._retain:
             self._stored.retain(replaced)

@@ -10,7 +10,7 @@ from .._versions._receiver import RETENTION
 from ..words import UnsafeStore
 from ._backoff import Backoff
 from ._boto3 import BotoObjects, check_bucket, check_client, check_put_options
-from ._errors import Failed, FailureKind
+from ._errors import CallFailed, FailureKind
 from ._lifecycle import worst_rule
 from ._objects import Objects
 from ._receiver import BucketReceiver
@@ -86,7 +86,7 @@ class S3Receiver(BucketReceiver):
         assert isinstance(objects, BotoObjects)
         try:
             rule = worst_rule(*objects.lifecycle(), self._prefix)
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.kind is FailureKind.TRANSIENT and failed.code != "NotImplemented":
                 raise
             return (

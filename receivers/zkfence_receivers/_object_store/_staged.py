@@ -10,7 +10,7 @@ from .._streams._staged import StagedDataset, StagedStream
 from .._versions._manifest import encode_manifest, has_data
 from .._versions._sweep import new_version
 from ..words import Stamp, StoreFailed
-from ._errors import Failed, FailureKind, translated
+from ._errors import CallFailed, FailureKind, translated
 from ._objects import MAX_PARTS, PART, Objects, Upload
 from ._pointer import Body, Keys
 from ._versions import ObjectVersions, list_files
@@ -69,7 +69,7 @@ class ObjectStream(StagedStream):
             failure = None
             try:
                 self._upload.complete()
-            except Failed as failed:  # a retry fails if the first attempt succeeded
+            except CallFailed as failed:  # a retry fails if the first attempt succeeded
                 failure = failed
             if self._connect().size(self._key) != self._size:
                 raise failure or StoreFailed(
@@ -82,7 +82,7 @@ class ObjectStream(StagedStream):
             try:
                 if self._upload is not None:
                     self._upload.abort()
-            except Failed as failed:
+            except CallFailed as failed:
                 if failed.kind is not FailureKind.MISSING:
                     raise
             self._connect().delete(self._key)

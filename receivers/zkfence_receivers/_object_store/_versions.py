@@ -11,7 +11,7 @@ from typing import Final
 from .._versions._manifest import Manifest
 from .._versions._sweep import MANY_VERSIONS, VERSION, Versions
 from ..words import Mark, StoreFailed
-from ._errors import Failed, FailureKind, translated
+from ._errors import CallFailed, FailureKind, translated
 from ._objects import Objects
 from ._pointer import Keys, Pointer
 
@@ -30,7 +30,7 @@ class ObjectVersions(Versions):
         self._directories: set[str] = set()
         self._uploads: dict[str, list[tuple[str, str]]] = defaultdict(list)
         self._markers: dict[str, list[str]] = defaultdict(list)
-        self._failures: dict[str, Failed] = {}  # keyed by version name
+        self._failures: dict[str, CallFailed] = {}  # keyed by version name
         self._server_errors = 0
 
     def current(self) -> tuple[Mark | None, str]:
@@ -115,7 +115,7 @@ class ObjectVersions(Versions):
         """Delete directories recursively, since hierarchical namespaces hide them and delete only empty ones."""
         try:
             self._objects.delete(key)
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.kind is not FailureKind.CONDITION:
                 raise
             for child in filter(None, self._objects.children(f"{key}/")):
@@ -133,7 +133,7 @@ class ObjectVersions(Versions):
         """Record a failure and continue, unless the store seems to be down."""
         try:
             yield
-        except Failed as failed:
+        except CallFailed as failed:
             self._failures[name] = failed
             if failed.kind is FailureKind.TRANSIENT:
                 self._server_errors += 1
@@ -153,7 +153,7 @@ class ObjectVersions(Versions):
         try:
             for key, upload in self._objects.uploads(prefix):
                 self._uploads[key.removeprefix(prefix).partition("/")[0]].append((key, upload))
-        except Failed as failed:
+        except CallFailed as failed:
             if failed.kind is not FailureKind.REJECTED:
                 raise
             if self._staged:

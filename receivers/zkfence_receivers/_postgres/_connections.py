@@ -16,7 +16,7 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import ConnectionPool
 
-from .._fork import tell_of_forks
+from .._fork import register_fork_hook
 from .._shared._secrets import Renewable
 from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
@@ -126,9 +126,9 @@ class OwnConnections(ConnectionSource):
         self._idle: list[Connection] = []
         self._lock = threading.Lock()
         self._closed = False
-        tell_of_forks(self)
+        register_fork_hook(self)
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         INHERITED.extend(self._idle)
         self._idle, self._lock = [], threading.Lock()
 

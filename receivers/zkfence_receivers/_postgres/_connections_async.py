@@ -14,7 +14,7 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool
 
-from .._fork import tell_of_forks
+from .._fork import register_fork_hook
 from .._shared._secrets import Renewable
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import StoreBusy
@@ -112,9 +112,9 @@ class OwnConnections(ConnectionSource):
         self._limit = limit
         self._idle: list[AsyncConnection] = []
         self._closed = False
-        tell_of_forks(self)
+        register_fork_hook(self)
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         INHERITED.extend(self._idle)
         self._idle = []
 

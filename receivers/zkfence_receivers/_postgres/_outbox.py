@@ -41,7 +41,7 @@ class OutboxBackend:
     def is_connection(self, value: object) -> bool:
         return isinstance(value, psycopg.Connection)
 
-    def ask(self, statement: str, *parameters: str | bytes | None) -> list[Row]:
+    def run_query(self, statement: str, *parameters: str | bytes | None) -> list[Row]:
         assert isinstance(self._store, PostgresReceiver)
         protocol = self._store._protocol
         return self._store._run(protocol.query(self._relay, protocol.tables.statement(statement, *parameters)))

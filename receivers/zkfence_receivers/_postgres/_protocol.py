@@ -15,7 +15,7 @@ from ..words._stamp import is_numbered
 from ._errors import translate
 from ._row_lock import lock
 from ._schema import Tables, from_ascii, mark_of
-from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, Settings
+from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, PostgresSettings
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less than 2**30
@@ -26,7 +26,7 @@ _FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
 class PostgresProtocol:
     """A receiver's operations, as generators of steps that perform no I/O. Thread-safe."""
 
-    def __init__(self, tables: Tables, settings: Settings) -> None:
+    def __init__(self, tables: Tables, settings: PostgresSettings) -> None:
         self.tables = tables
         self.settings = settings
         self.cache = MarkCache()
@@ -37,7 +37,7 @@ class PostgresProtocol:
             found = yield from self._fetch(READ_SETTINGS)
         except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise translate("", error) from error
-        self.settings.judge("", found.rows[0])
+        self.settings.check_server("", found.rows[0])
 
     def migrate(self) -> Steps[None]:
         """Create any missing tables and functions."""

@@ -15,7 +15,7 @@ from .._shared._durations import Duration
 from .._sql._job import Grants, Job
 from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
-from .._sql._orm import DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
+from .._sql._orm import DjangoConnection, Joined, SqlAlchemySession, orm_block, orm_write_guard, watch_orms
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _protected_tables, _retirement
@@ -24,12 +24,12 @@ from ._orm_connection import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
-from ._settings import Durability, Settings
+from ._settings import Durability, PostgresSettings
 from ._steps import Connection, Steps, begin_mode, status_of
 from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")
-S = TypeVar("S", bound=Session | DjangoConnection)
+S = TypeVar("S", bound=SqlAlchemySession | DjangoConnection)
 
 
 class PostgresReceiver(Receiver):
@@ -85,7 +85,7 @@ class PostgresReceiver(Receiver):
         durability: Literal["verify", "asserted"] = "verify",
         max_connections: int | None = None,
     ) -> None:
-        self._protocol = PostgresProtocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        self._protocol = PostgresProtocol(Tables(schema), PostgresSettings.of(lock_timeout, idle_timeout, durability))
         self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
         self._connections = connections_of(database, self._limit.limit)
         watch_orms()
@@ -146,10 +146,10 @@ class PostgresReceiver(Receiver):
         return self.durability
 
     def claim(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
-        return PostgresHandle(self, resource, self._take(Action.CLAIM, resource, grant))
+        return PostgresHandle(self, resource, self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     def adopt(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
-        return PostgresHandle(self, resource, self._take(Action.ADOPT, resource, grant))
+        return PostgresHandle(self, resource, self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     @overload
     def transaction(
@@ -174,7 +174,7 @@ class PostgresReceiver(Receiver):
         resource: str | Grants,
         grant: Claimant | Stamp | None = None,
         /,
-        session: Session | DjangoConnection | None = None,
+        session: SqlAlchemySession | DjangoConnection | None = None,
         *,
         isolation_level: IsolationLevel = "READ COMMITTED",
     ) -> contextlib.AbstractContextManager[Any]:
@@ -269,7 +269,7 @@ class PostgresReceiver(Receiver):
                 connection = runner.get()
                 opened = OpenBlock(resources, connection)
                 try:
-                    with opened, warning_of_orm_writes(block.resource), begin_mode(connection, "READ ONLY"):
+                    with opened, orm_write_guard(block.resource), begin_mode(connection, "READ ONLY"):
                         yield connection
                 except Exception as error:
                     if not opened.inherited:
@@ -299,7 +299,10 @@ class PostgresHandle(Handle):
     def transaction(self, session: S) -> contextlib.AbstractContextManager[S]: ...
 
     def transaction(
-        self, session: Session | DjangoConnection | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"
+        self,
+        session: SqlAlchemySession | DjangoConnection | None = None,
+        *,
+        isolation_level: IsolationLevel = "READ COMMITTED",
     ) -> contextlib.AbstractContextManager[Any]:
         """Run your own SQL in a transaction that locks the resource's mark.
 

@@ -15,7 +15,7 @@ from .._shared._durations import Duration
 from .._sql._job import Grants, Job
 from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
-from .._sql._orm import AsyncSession, Joined, async_orm_block, warning_of_orm_writes, watch_orms
+from .._sql._orm import AsyncSqlAlchemySession, Joined, async_orm_block, orm_write_guard, watch_orms
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
 from . import _protected_tables
 from ._connections import limit_of
@@ -24,12 +24,12 @@ from ._orm_connection_async import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
-from ._settings import Durability, Settings
+from ._settings import Durability, PostgresSettings
 from ._steps import AsyncConnection, Steps, begin_mode, status_of
 from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")
-S = TypeVar("S", bound=AsyncSession)
+S = TypeVar("S", bound=AsyncSqlAlchemySession)
 
 
 class PostgresReceiver(Receiver):
@@ -50,7 +50,7 @@ class PostgresReceiver(Receiver):
         durability: Literal["verify", "asserted"] = "verify",
         max_connections: int | None = None,
     ) -> None:
-        self._protocol = PostgresProtocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        self._protocol = PostgresProtocol(Tables(schema), PostgresSettings.of(lock_timeout, idle_timeout, durability))
         self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
         self._connections = connections_of(database, self._limit.limit)
         watch_orms()
@@ -97,10 +97,10 @@ class PostgresReceiver(Receiver):
         return self.durability
 
     async def claim(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
-        return PostgresHandle(self, resource, await self._take(Action.CLAIM, resource, grant))
+        return PostgresHandle(self, resource, await self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     async def adopt(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
-        return PostgresHandle(self, resource, await self._take(Action.ADOPT, resource, grant))
+        return PostgresHandle(self, resource, await self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     @overload
     def transaction(
@@ -125,7 +125,7 @@ class PostgresReceiver(Receiver):
         resource: str | Grants,
         grant: Claimant | Stamp | None = None,
         /,
-        session: AsyncSession | None = None,
+        session: AsyncSqlAlchemySession | None = None,
         *,
         isolation_level: IsolationLevel = "READ COMMITTED",
     ) -> contextlib.AbstractAsyncContextManager[Any]:
@@ -176,7 +176,7 @@ class PostgresReceiver(Receiver):
                 connection = await runner.get()
                 opened = OpenBlock(resources, connection)
                 try:
-                    with opened, warning_of_orm_writes(block.resource), begin_mode(connection, "READ ONLY"):
+                    with opened, orm_write_guard(block.resource), begin_mode(connection, "READ ONLY"):
                         yield connection
                 except Exception as error:
                     if not opened.inherited:
@@ -206,7 +206,7 @@ class PostgresHandle(Handle):
     def transaction(self, session: S) -> contextlib.AbstractAsyncContextManager[S]: ...
 
     def transaction(
-        self, session: AsyncSession | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"
+        self, session: AsyncSqlAlchemySession | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"
     ) -> contextlib.AbstractAsyncContextManager[Any]:
         """Run your own SQL in a fenced transaction: ``async with handle.transaction() as conn:``.
 

@@ -15,7 +15,7 @@ from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed
 from ._errors import busy
 from ._floors import floor_in
 from ._schema import Tables, mark_of
-from ._settings import RESTORE_TIMEOUT_STATEMENT, Settings
+from ._settings import RESTORE_TIMEOUT_STATEMENT, PostgresSettings
 from ._steps import Reconnect, Restart, Send, Statement, Steps
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
@@ -42,7 +42,7 @@ class LockedRow:
 
 def lock(
     tables: Tables,
-    settings: Settings,
+    settings: PostgresSettings,
     stamps: Mapping[str, Stamp | None],
     isolation: IsolationLevel | None,
     *,
@@ -94,21 +94,26 @@ def lock(
     )
 
 
-def _terminate_stalled(tables: Tables, settings: Settings, resource: str) -> Steps[bool]:
+def _terminate_stalled(tables: Tables, settings: PostgresSettings, resource: str) -> Steps[bool]:
     """Terminate stalled holders of the row, and return whether there were any. Other roles are usually hidden."""
     try:
-        [ended] = yield Send((settings.terminate_stalled(tables.number(resource)),), autocommit=True)
+        [ended] = yield Send((settings.terminate_stalled(tables.advisory_key(resource)),), autocommit=True)
     except Error:
         return False
     return bool(ended.rows)
 
 
 def _lock_once(
-    tables: Tables, settings: Settings, resource: str, stamp: Stamp | None, first: list[Statement], deadline: float
+    tables: Tables,
+    settings: PostgresSettings,
+    resource: str,
+    stamp: Stamp | None,
+    first: list[Statement],
+    deadline: float,
 ) -> Steps[LockedRow]:
-    begin = settings.begin(tables.number(resource), deadline - time.monotonic())
+    begin = settings.begin(tables.advisory_key(resource), deadline - time.monotonic())
     *_, server_settings, found = yield Send((*first, begin, tables.lock(resource)))
-    settings.judge(resource, server_settings.rows[0])
+    settings.check_server(resource, server_settings.rows[0])
     if found.rows:
         return LockedRow(mark_of(resource, found.rows[0]))
     if stamp is None:

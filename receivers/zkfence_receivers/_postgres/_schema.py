@@ -176,7 +176,7 @@ class Tables:
         self._escaped = {name: text.replace("%", "%%") for name, text in self._names.items()}
         self._queries: dict[str, bytes] = {}
 
-    def number(self, resource: str) -> int:
+    def advisory_key(self, resource: str) -> int:
         """Return the 64-bit key of the resource's advisory lock."""
         name = f"{self._names['marks']} {to_ascii(resource)}".encode()
         return int.from_bytes(hashlib.sha256(name).digest()[:8], signed=True)
@@ -247,7 +247,7 @@ class Tables:
             stamp, resource = request.stamp, request.resource
             numbered = ("0", "") if stamp.op is None else (str(stamp.op), request.digest)
             values += to_ascii(resource), str(stamp.token), to_ascii(stamp.lock), to_ascii(stamp.holder), *numbered
-            values.append(str(self.number(resource)))
+            values.append(str(self.advisory_key(resource)))
         return self.statement(_open_template(len(requests), requests[0].claimed), *values, idle_timeout, lock_timeout)
 
     def statement(self, template: str, *parameters: str | bytes | None) -> Statement:

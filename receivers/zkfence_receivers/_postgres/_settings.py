@@ -60,7 +60,7 @@ JOIN: Final = b"SELECT pg_current_xact_id_if_assigned()::text, set_config('zkfen
 
 
 @dataclass(slots=True)
-class Settings:
+class PostgresSettings:
     """A receiver's timeouts in seconds, and its durability status. The server's settings are checked in every
     transaction, because it may have restarted or failed over.
     """
@@ -72,7 +72,7 @@ class Settings:
     _accepted: Row | None = None
 
     @classmethod
-    def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> Settings:
+    def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> PostgresSettings:
         lock_timeout, idle_timeout = seconds(lock_timeout, "lock_timeout"), seconds(idle_timeout, "idle_timeout")
         if durability not in ("verify", "asserted"):
             raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
@@ -104,7 +104,7 @@ class Settings:
         """
         return Statement(_TERMINATE_STALLED, (str(key), _milliseconds(self.idle_timeout)))
 
-    def judge(self, resource: str, row: Row) -> None:
+    def check_server(self, resource: str, row: Row) -> None:
         """Raise `UnsafeStore` if the server's settings are not durable, and warn if it does not report them."""
         if not self.verify or row[:4] == self._accepted:
             return

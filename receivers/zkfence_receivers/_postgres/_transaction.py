@@ -98,7 +98,7 @@ def _open_with_upsert(
     else:
         if len(opened.rows) == len(requests):
             *server, transaction, _ = opened.rows[0]
-            protocol.settings.judge(requests[0].resource, server)
+            protocol.settings.check_server(requests[0].resource, server)
             return int(transaction or 0)
     yield Restart()
     return None

@@ -14,11 +14,11 @@ from redis.exceptions import RedisClusterException, ResponseError
 from .._health import RESOURCE
 from ..words import StoreFailed
 from ._connections import ClusterClient, ClusterConnections, Connections
+from ._durability import DurabilityOptions, Findings, Info, failover_risk, read_info, read_settings
 from ._keys import Keys
 from ._library import OUTDATED, REVISION, load_library, read_revision
 from ._protocol import Query
 from ._server import ServerState
-from ._settings import DurabilityOptions, Findings, Info, failover_risk, read_info, read_settings
 from ._wire import CommandBatch, Steps, pack
 
 # Commands that can destroy marks. Workers should not be permitted to run them.
@@ -35,7 +35,7 @@ class Deployed(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class ServerReport:
     """A server's configuration. ``library`` is the revision: 0 if not loaded, ``None`` if functions are unavailable."""
 
     info: Info
@@ -60,7 +60,7 @@ def deploy(client: Redis | RedisCluster) -> Iterator[tuple[str, Deployed]]:
         yield name, master.execute(_Deploy("", b""))
 
 
-def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, Survey]]:
+def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, ServerReport]]:
     """Yield the name and configuration of the server, or of each master in a cluster."""
     for name, master in _masters(client):
         yield name, master.execute(_Inspect("", b""))
@@ -109,8 +109,8 @@ class _Deploy(Query[Deployed]):
         return Deployed.REPLACED if revision else Deployed.LOADED
 
 
-class _Inspect(Query[Survey]):
-    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Survey]:
+class _Inspect(Query[ServerReport]):
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[ServerReport]:
         info = yield from read_info()
         findings = yield from read_settings(info)
         try:
@@ -118,7 +118,7 @@ class _Inspect(Query[Survey]):
         except ResponseError:
             revision = None
         hints = yield from _hints()
-        return Survey(info, findings, revision, hints)
+        return ServerReport(info, findings, revision, hints)
 
 
 def _hints() -> Steps[Sequence[str]]:

@@ -20,10 +20,10 @@ from redis.exceptions import (
 )
 
 from ..words import ReceiverError, UnsafeStore
+from ._durability import DurabilityOptions
 from ._errors import ERROR_RESPONSES, closes_connection
 from ._protocol import Exchange
 from ._server import ServerState
-from ._settings import DurabilityOptions
 from ._wire import CommandBatch, pack
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ T = TypeVar("T")
 ASKING: Final = pack(b"ASKING")
 _MAX_REDIRECTS: Final = 8
 # Retry delays during slot migration or failover, in seconds. They total about 2, more than most migrations take.
-PAUSES: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.3, 0.3, 0.3, 0.3, 0.2)
+RETRY_DELAYS: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.3, 0.3, 0.3, 0.3, 0.2)
 
 
 class DriverConnection(Protocol):
@@ -106,7 +106,7 @@ class Connections:
         except UnsafeStore:
             # With Sentinel, reconnecting finds the new master if this one was demoted to a replica.
             connection.disconnect()
-            if exchange.unclear:
+            if exchange.in_doubt:
                 raise
         return self._run_steps(connection, exchange, asking)
 
@@ -240,7 +240,7 @@ class Redirects:
     def __init__(self, *, resend: bool) -> None:
         self._resend = resend
         self._remaining = _MAX_REDIRECTS
-        self._pauses = iter(PAUSES)
+        self._pauses = iter(RETRY_DELAYS)
         self._retried = False
 
     def after(self, error: RedisError) -> Target:

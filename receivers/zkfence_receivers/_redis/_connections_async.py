@@ -13,11 +13,11 @@ from redis.exceptions import ConnectionError, RedisClusterException, RedisError
 
 from ..words import ReceiverError, UnsafeStore
 from ._connections import ASKING, NotConnected, Redirects, Target
+from ._durability import DurabilityOptions
 from ._errors import ERROR_RESPONSES, closes_connection
 from ._event_loops import DriverConnection, NodePool, Pool
 from ._protocol import Exchange
 from ._server import ServerState
-from ._settings import DurabilityOptions
 from ._wire import CommandBatch
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class Connections:
         except UnsafeStore:
             # With Sentinel, reconnecting finds the new master if this one was demoted to a replica.
             await connection.disconnect()
-            if exchange.unclear:
+            if exchange.in_doubt:
                 raise
         return await self._run_steps(connection, exchange, asking)
 

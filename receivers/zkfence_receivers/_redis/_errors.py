@@ -89,14 +89,14 @@ def closes_connection(response: RedisError) -> bool:
     return isinstance(response, ConnectionError) or "Protocol error" in str(response)
 
 
-def translate(resource: str, error: RedisError, *, unclear: bool) -> ReceiverError | None:
+def translate(resource: str, error: RedisError, *, in_doubt: bool) -> ReceiverError | None:
     """Return the error to raise if nothing was changed, or ``None`` if the outcome is unknown.
 
     ``in_doubt`` means that an attempt was sent but got no response.
     """
     error = wrapped_readonly_error(error) or error
     text = str(error)
-    if unclear or _HALF_DONE in text:
+    if in_doubt or _HALF_DONE in text:
         return None
     if code := _code(error, text):
         kind = UnsafeStore if code == "READONLY" else StoreFailed

@@ -24,11 +24,11 @@ from ..words import (
     Verdict,
 )
 from ..words._stamp import is_numbered
+from ._durability import DurabilityOptions, read_max_value_size
 from ._errors import ERROR_RESPONSES, explain, translate, wrapped_readonly_error
 from ._keys import Keys, floors_key, unencoded_mark
 from ._library import Script
 from ._server import ServerState
-from ._settings import DurabilityOptions, read_max_value_size
 from ._wire import (
     CallResult,
     CommandBatch,
@@ -37,8 +37,8 @@ from ._wire import (
     arguments,
     is_response_to,
     pack,
-    read_answer,
     read_mark,
+    read_result,
     texts,
     write_mark,
 )
@@ -61,7 +61,7 @@ class Exchange(ABC, Generic[T]):
         self.resource = resource
         self.key = key
         self.resend = resend
-        self.unclear = False  # an attempt got no response and may have been applied
+        self.in_doubt = False  # an attempt got no response and may have been applied
 
     @abstractmethod
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[T]:
@@ -83,7 +83,7 @@ class Exchange(ABC, Generic[T]):
             received = yield CommandBatch(packed, count, checked=checked)
         except BaseException as error:
             if not isinstance(error, ERROR_RESPONSES) and wrapped_readonly_error(error) is None:
-                self.unclear = True
+                self.in_doubt = True
             raise
         return received
 
@@ -125,7 +125,7 @@ class Call(Exchange[T]):
             raise response
         if not is_response_to(response, self._action):
             # An interrupted request left its response unread on this connection. Ours is still pending.
-            self.unclear = True
+            self.in_doubt = True
             raise ConnectionError("received a response that belongs to another request")
         return self.read(response)
 
@@ -227,7 +227,7 @@ class Perform(Call[Reply]):
         outcome = (
             response.pop() if self._script and isinstance(response, list) and isinstance(response[-1], list) else ()
         )
-        found = read_answer(self.resource, response)
+        found = read_result(self.resource, response)
         self._request.raise_refusal(found.verdict, found.mark, floor=found.floor)
         missing = self._replication_error()
         if missing is not None:
@@ -252,9 +252,9 @@ class Perform(Call[Reply]):
         if isinstance(error, RedisError):
             if self._request.action is Action.READ:
                 return read_failed(self, error)
-            return translate(self.resource, error, unclear=self.unclear) or self._unknown(str(error))
+            return translate(self.resource, error, in_doubt=self.in_doubt) or self._unknown(str(error))
         rejected = isinstance(error, Refused | MarkCorrupt | StoreFailed | UnsafeStore)
-        if not self.unclear or not rejected or self._request.action not in _CHANGES:
+        if not self.in_doubt or not rejected or self._request.action not in _CHANGES:
             return error
         # The first attempt may have been applied before the mark or the server changed.
         return self._unknown(f"the request was sent twice, and the second attempt failed: {error}")
@@ -282,7 +282,7 @@ class PutReset(Call[None]):
         if word == b"changed":
             raise ReceiverError(self.resource, f"{self.resource!r}: the mark has just changed; inspect it and retry")
         if word != b"reset":
-            read_answer(self.resource, response)  # raises the matching error
+            read_result(self.resource, response)  # raises the matching error
         missing = self._replication_error()
         if missing is not None:
             raise ReceiverError(self.resource, f"{self.resource!r}: the mark was reset; {missing}")
@@ -290,7 +290,7 @@ class PutReset(Call[None]):
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
         if isinstance(error, ReceiverError):
             return error
-        return translate(self.resource, error, unclear=self.unclear) or ReceiverError(
+        return translate(self.resource, error, in_doubt=self.in_doubt) or ReceiverError(
             self.resource,
             f"{self.resource!r}: no response from the store ({error}). Inspect the mark to see whether it was reset",
         )
@@ -356,7 +356,7 @@ class ReadSize(Query[int | None]):
         [size] = yield from self._round_trip(pack(b"STRLEN", self.key))
         if isinstance(size, ResponseError) and "WRONGTYPE" in str(size):
             [kind] = yield from self._round_trip(pack(b"TYPE", self.key))
-            read_answer(self.resource, [b"wrong-type", kind])  # raises StoreFailed
+            read_result(self.resource, [b"wrong-type", kind])  # raises StoreFailed
         if isinstance(size, Exception):
             raise size
         if isinstance(size, int) and size > 0:
@@ -385,5 +385,5 @@ class CheckServer(Exchange[None]):
 def read_failed(exchange: Exchange[T], error: RedisError) -> ReceiverError:
     """Return the error for a failed read, which cannot have changed anything."""
     resource = exchange.resource
-    known = translate(resource, error, unclear=exchange.unclear)
+    known = translate(resource, error, in_doubt=exchange.in_doubt)
     return known or StoreFailed(resource, f"{resource!r}: the server did not respond; nothing was changed ({error})")

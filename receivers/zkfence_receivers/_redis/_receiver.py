@@ -15,13 +15,13 @@ from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, Token, check_name
 from ._admin import health_resources
 from ._connections import ClusterConnections, Connections
+from ._durability import Durability, DurabilityOptions
 from ._keys import AllowedKeys, additional_key, check_prefix
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import MAX_VALUE, CheckEncoding, CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
 from ._retirement import CLUSTER, UNCONFIRMED, CheckRetirement, RaiseFloor, ReadFloors, RetireBatch
 from ._scripts import Scripts, Source
-from ._settings import Durability, DurabilityOptions
 
 T = TypeVar("T")
 
@@ -102,10 +102,10 @@ class RedisReceiver(Receiver):
         return self.durability
 
     def claim(self, resource: str, grant: Claimant | Stamp) -> RedisHandle:
-        return self._handle(resource, self._take(Action.CLAIM, resource, grant))
+        return self._handle(resource, self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     def adopt(self, resource: str, grant: Claimant | Stamp) -> RedisHandle:
-        return self._handle(resource, self._take(Action.ADOPT, resource, grant))
+        return self._handle(resource, self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     def mark(self, resource: str) -> Mark | None:
         return self._execute(ReadMark(self._prefix, check_name(resource, "resource")))
@@ -204,7 +204,7 @@ class RedisHandle(Handle):
         :param undo_limit: how many bytes of whole keys the server may copy for a rollback. A pipeline that needs more
             raises `StoreFailed`. Changing members of a large key does not copy it (``zkfence docs redis``).
         """
-        return Pipeline(self._receiver._perform_told, self._stamps, self._allowed, self._encoder, undo_limit)
+        return Pipeline(self._receiver._perform_timed, self._stamps, self._allowed, self._encoder, undo_limit)
 
     def run_script(
         self, script: Source, keys: Iterable[Any] = (), args: Iterable[Any] = (), *, retry: OutcomeUnknown | None = None
@@ -231,5 +231,5 @@ class RedisHandle(Handle):
         """
         request = self._scripts.prepare(script, keys, args, retry)
         with self._stamps.turn:
-            reply = self._receiver._perform_told(request())
+            reply = self._receiver._perform_timed(request())
         return self._scripts.result(reply)

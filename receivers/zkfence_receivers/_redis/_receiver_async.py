@@ -14,6 +14,7 @@ from .._receiver_async import Handle, Receiver, turn_of
 from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
 from ._connections_async import ClusterConnections, Connections
+from ._durability import Durability, DurabilityOptions
 from ._event_loops import ClientPool
 from ._keys import AllowedKeys, additional_key, check_prefix
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT
@@ -21,7 +22,6 @@ from ._pipelines._pipeline_async import Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import CheckEncoding, CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
 from ._scripts import Scripts, Source
-from ._settings import Durability, DurabilityOptions
 
 T = TypeVar("T")
 
@@ -76,10 +76,10 @@ class RedisReceiver(Receiver):
         return self.durability
 
     async def claim(self, resource: str, grant: Claimant | Stamp) -> RedisHandle:
-        return self._handle(resource, await self._take(Action.CLAIM, resource, grant))
+        return self._handle(resource, await self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     async def adopt(self, resource: str, grant: Claimant | Stamp) -> RedisHandle:
-        return self._handle(resource, await self._take(Action.ADOPT, resource, grant))
+        return self._handle(resource, await self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     async def mark(self, resource: str) -> Mark | None:
         return await self._execute(ReadMark(self._prefix, check_name(resource, "resource")))
@@ -125,7 +125,7 @@ class RedisHandle(Handle):
 
     def pipeline(self, *, undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
         """Return a fenced pipeline for ``async with``. See `zkfence_receivers.RedisHandle.pipeline`."""
-        return Pipeline(self._receiver._perform_told, self._stamps, self._allowed, self._encoder, undo_limit)
+        return Pipeline(self._receiver._perform_timed, self._stamps, self._allowed, self._encoder, undo_limit)
 
     async def run_script(
         self, script: Source, keys: Iterable[Any] = (), args: Iterable[Any] = (), *, retry: OutcomeUnknown | None = None
@@ -133,5 +133,5 @@ class RedisHandle(Handle):
         """Run a Lua script under the fence. See `zkfence_receivers.RedisHandle.run_script`."""
         request = self._scripts.prepare(script, keys, args, retry)
         async with turn_of(self._stamps):
-            reply = await self._receiver._perform_told(request())
+            reply = await self._receiver._perform_timed(request())
         return self._scripts.result(reply)

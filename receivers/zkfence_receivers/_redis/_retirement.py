@@ -9,13 +9,13 @@ from typing import Any, Final
 from redis.exceptions import ClusterCrossSlotError, NoPermissionError, RedisError, ResponseError
 
 from ..words import MarkCorrupt, ReceiverError, StoreFailed, Token
+from ._durability import DurabilityOptions
 from ._errors import explain, is_unknown_or_denied
 from ._keys import Keys, floors_key
 from ._library import FLOORS_SINCE, RAISE_FLOOR, RETIRE, read_revision
 from ._protocol import Exchange, Query, replication_error, wait_command
 from ._server import ServerState
-from ._settings import DurabilityOptions
-from ._wire import Steps, pack, read_answer
+from ._wire import Steps, pack, read_result
 
 CLUSTER: Final = (
     "Redis Cluster cannot retire marks: a request cannot read a shared floor atomically, because the floor is in "
@@ -126,7 +126,7 @@ class RaiseFloor(_Step):
         if isinstance(response, Exception):
             raise response
         if not isinstance(response, bytes):
-            read_answer("", response)  # raises MarkCorrupt
+            read_result("", response)  # raises MarkCorrupt
         if wait and (missing := replication_error(self._options, confirmations[0])):
             raise ReceiverError("", f"no mark was retired, because the floor is not durable: {missing}")
         assert isinstance(response, bytes)

@@ -7,8 +7,8 @@ from typing import Final, TypeAlias
 
 from redis.exceptions import AskError, NoPermissionError, NoScriptError, ResponseError
 
+from ._durability import DurabilityOptions, Info, check_durability, read_info, version
 from ._library import NAME, SCRIPTS, WITH_FLOORS, Script, load_functions
-from ._settings import DurabilityOptions, Info, check_durability, read_info, version
 from ._wire import CommandBatch, Responses, Steps, pack
 
 _WAITAOF_SINCE: Final = (7, 2)

@@ -88,7 +88,7 @@ def is_response_to(response: object, action: str) -> bool:
     return response == (b"reset" if action == "reset" else _ADMITTED) and action not in _WITH_REPLY
 
 
-def read_answer(resource: str, response: object) -> CallResult:
+def read_result(resource: str, response: object) -> CallResult:
     """Parse a call's response. Raises `MarkCorrupt`, or `StoreFailed` if the request or its data key is invalid."""
     if response == _ADMITTED:
         return _DONE

@@ -30,7 +30,7 @@ def _bind_annotations(public: type) -> None:
             annotations[name] = ForwardRef(hint, module=public.__module__, is_class=True)
 
 
-def import_later(package: str, modules: Mapping[str, str], name: str) -> object:
+def import_lazily(package: str, modules: Mapping[str, str], name: str) -> object:
     """Import ``name`` on first access, from a package's ``__getattr__``. ``modules`` maps names to their modules."""
     if name not in modules:
         raise AttributeError(f"module {package!r} has no attribute {name!r}")

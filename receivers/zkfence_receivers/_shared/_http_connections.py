@@ -50,6 +50,6 @@ class _SecurePool(urllib3.HTTPSConnectionPool):
     ConnectionCls = _SecureConnection
 
 
-def open_connections(host: str, port: int | None, tls: ssl.SSLContext | None) -> urllib3.HTTPConnectionPool:
+def create_pool(host: str, port: int | None, tls: ssl.SSLContext | None) -> urllib3.HTTPConnectionPool:
     """Return a pool that connects lazily. If ``tls`` is ``None``, it uses plain HTTP."""
     return _PlainPool(host, port) if tls is None else _SecurePool(host, port, ssl_context=tls)

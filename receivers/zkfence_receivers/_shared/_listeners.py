@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 _log: Final = logging.getLogger("zkfence")
-_MOST: Final = 10_000  # per listener; further events are dropped
+_MAX_QUEUED: Final = 10_000  # per listener; further events are dropped
 _BATCH_DELAY: Final = 0.02  # seconds; waking the thread for every event would cost more than the event itself
 _DRAIN_TIMEOUT: Final = 1.0  # seconds to deliver queued events on unsubscribe or at exit
 
@@ -56,7 +56,7 @@ def attach(listener: Listener) -> Callable[[], None]:
     return unsubscribe
 
 
-def tell(event: Event) -> None:
+def emit(event: Event) -> None:
     """Queue ``event`` for every listener. Never blocks or locks, so it is safe in any thread and in signal handlers."""
     for listener in listeners:
         listener.put(event)
@@ -75,7 +75,7 @@ class Listener:
         self._thread.start()
 
     def put(self, event: Event) -> None:
-        if self._events.qsize() < _MOST:
+        if self._events.qsize() < _MAX_QUEUED:
             self._events.put((copy_context(), event))
         else:
             self._dropped += 1

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Final
 
-from .._fork import tell_of_forks
+from .._fork import register_fork_hook
 from ..words import StoreBusy
 
 DEFAULT_LIMIT: Final = 10
@@ -42,10 +42,10 @@ class ConnectionLimit:
         self._per_resource = max(1, min(_PER_RESOURCE, limit - 1))
         self._timeout = timeout
         self._enforced = enforced
-        self.leave_to_parent()
-        tell_of_forks(self)
+        self.reset_after_fork()
+        register_fork_hook(self)
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         self._lock = threading.RLock()  # a signal handler or a finalizer may make a request
         self._taken: weakref.WeakSet[_Slot] = weakref.WeakSet()  # weak, in case a signal interrupts the release
         self._waiting: dict[_Slot, Callable[[], object]] = {}

@@ -19,7 +19,7 @@ from typing import Self, TypeAlias, TypeVar
 from .._receiver import diagnosing
 from .._receiver_async import diagnosing as async_diagnosing
 from .._receiver_async import turn_of
-from .._request_events import telling
+from .._request_events import timed_request
 from ..words import Action, Claimant, Stamp, Stamps, check_name
 from ..words._stamp_counter import stamps_at
 from ._lost_responses import BlockRequest
@@ -111,7 +111,7 @@ class Job:
             nonce = b"" if deduplicate and not stamps._may_collide else os.urandom(16)
             requests.append(BlockRequest(name, Action.CHANGE, stamps.take(), nonce, not self._grants, stamps.check))
         for request in requests:
-            stack.enter_context(telling(self._store, request.resource, request.action, request.stamp))
+            stack.enter_context(timed_request(self._store, request.resource, request.action, request.stamp))
         return requests
 
     def _note_claim(self) -> None:

@@ -17,19 +17,19 @@ from types import TracebackType
 from typing import Final
 
 from ..words import StoreFailed
-from ._database import Connection, Database, Prepare
+from ._database import Connection, DatabaseFile, Prepare
 from ._errors import translate
 
 _FORK_TIMEOUT: Final = 5.0  # seconds that a fork waits for other threads' requests
 
 
-class Connections:
+class SqlitePool:
     """A pool that opens connections on demand and lends each to one request at a time.
 
     Every successful `take` or `take_private` must be paired with one `put_back`.
     """
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: DatabaseFile) -> None:
         self.write_lock = WriteLock()
         self._database = database
         self._idle: list[Connection] = []
@@ -59,7 +59,7 @@ class Connections:
             self._enter(resource)
         return self._connect(deadline, private=True, prepare=prepare)
 
-    def give_back(self, connection: Connection, *, keep: bool) -> None:
+    def put_back(self, connection: Connection, *, keep: bool) -> None:
         if self.unusable:
             # Leak the connection. The parent still uses it, and closing it here, even at exit, could corrupt it.
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
@@ -137,7 +137,7 @@ class BorrowedConnection:
 
     _connection: Connection | None = None
 
-    def __init__(self, connections: Connections, resource: str, deadline: float, *, reusable: bool = True) -> None:
+    def __init__(self, connections: SqlitePool, resource: str, deadline: float, *, reusable: bool = True) -> None:
         self._connections = connections
         self._resource = resource
         self._deadline = deadline
@@ -152,7 +152,7 @@ class BorrowedConnection:
     ) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
-            self._connections.give_back(connection, keep=self._reusable)
+            self._connections.put_back(connection, keep=self._reusable)
 
     def __del__(self) -> None:
         """Release the connection if a signal handler raised at the start of `__exit__`."""
@@ -168,8 +168,8 @@ class WriteTransaction(BorrowedConnection):
 
     def __init__(
         self,
-        connections: Connections,
-        database: Database,
+        connections: SqlitePool,
+        database: DatabaseFile,
         resource: str,
         deadline: float,
         prepare: Prepare | None = None,
@@ -236,10 +236,10 @@ class WriteLock:
         return self._lock.acquire(timeout=timeout)
 
 
-_pools: weakref.WeakSet[Connections] = weakref.WeakSet()
+_pools: weakref.WeakSet[SqlitePool] = weakref.WeakSet()
 _unusable: set[str] = set()
 _forking = threading.RLock()
-_held: list[Connections] = []
+_held: list[SqlitePool] = []
 
 
 def _before_fork() -> None:

@@ -60,7 +60,7 @@ class Connection(sqlite3.Connection):
             self.row_factory, self.text_factory = None, str
 
 
-class Database:
+class DatabaseFile:
     """A database file. ``lock_timeout`` is the total time in seconds that one request waits for locks."""
 
     def __init__(self, path: str | os.PathLike[str], lock_timeout: float) -> None:
@@ -72,7 +72,7 @@ class Database:
         self._opened: weakref.WeakSet[Connection] = weakref.WeakSet()
         self._opening = threading.Lock()
 
-    def check_place(self, *, read_only: bool = False) -> None:
+    def check_location(self, *, read_only: bool = False) -> None:
         """Raise `UnsafeStore` or `StoreFailed` if the path is unsuitable for a database."""
         directory = Path(self.path).parent
         if not directory.is_dir():

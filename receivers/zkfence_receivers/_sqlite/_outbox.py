@@ -52,7 +52,7 @@ class OutboxBackend:
     def is_connection(self, value: object) -> bool:
         return isinstance(value, sqlite3.Connection)
 
-    def ask(self, statement: str, *parameters: str | bytes | None) -> list[tuple[Any, ...]]:
+    def run_query(self, statement: str, *parameters: str | bytes | None) -> list[tuple[Any, ...]]:
         def query(connection: sqlite3.Connection, _: str) -> list[tuple[Any, ...]]:
             self._create_table(connection)
             return self.execute(connection, statement, *parameters).fetchall()

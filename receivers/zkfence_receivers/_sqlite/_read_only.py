@@ -17,8 +17,8 @@ from typing import Final, TypeVar
 
 from ..words import StoreFailed
 from . import _tables
-from ._connections import BorrowedConnection, Connections
-from ._database import _MAX_DELAY, Connection, Database, Files, Prepare, _identity_of, _state_of, is_settled
+from ._connections import BorrowedConnection, SqlitePool
+from ._database import _MAX_DELAY, Connection, DatabaseFile, Files, Prepare, _identity_of, _state_of, is_settled
 from ._errors import code_of, translated
 
 T = TypeVar("T")
@@ -29,9 +29,9 @@ _UNRECOVERED: Final = (
 )
 
 
-class ReadOnlyDatabase(Database):
+class ReadOnlyDatabase(DatabaseFile):
     def read(
-        self, connections: Connections, resource: str, query: Callable[[sqlite3.Connection, str], T], deadline: float
+        self, connections: SqlitePool, resource: str, query: Callable[[sqlite3.Connection, str], T], deadline: float
     ) -> T:
         def attempt(connection: sqlite3.Connection) -> T:
             if self.has_tables(connection):

@@ -19,7 +19,7 @@ from .._shared._durations import Duration, seconds
 from .._sql._job import Grants, Job
 from .._sql._lost_responses import BlockRequest, TransactionBlock
 from .._sql._open_blocks import OpenBlock
-from .._sql._orm import warning_of_orm_writes
+from .._sql._orm import orm_write_guard
 from ..words import (
     CLAIMS,
     Action,
@@ -38,8 +38,8 @@ from ..words import (
 from ..words._admit import floor_of
 from . import _floors, _tables
 from ._authorizer import Authorizer
-from ._connections import BorrowedConnection, Connections, WriteTransaction
-from ._database import Database, Prepare
+from ._connections import BorrowedConnection, SqlitePool, WriteTransaction
+from ._database import DatabaseFile, Prepare
 from ._errors import certainly_rolled_back, translated
 from ._read_only import ReadOnlyDatabase
 
@@ -105,14 +105,14 @@ class SqliteReceiver(Receiver):
         if lock_timeout > threading.TIMEOUT_MAX:
             raise ValueError(f"lock_timeout must be at most {threading.TIMEOUT_MAX:g} seconds, got {lock_timeout!r}")
         self._on_connect = on_connect
-        self._database = Database(path, lock_timeout)
+        self._database = DatabaseFile(path, lock_timeout)
         real_path = self._database.path
         read_only = is_read_only(os.path.dirname(real_path), read_only)  # noqa: PTH120
         check_file_system(real_path, durability, sqlite=True, read_only=read_only)
-        self._database.check_place(read_only=read_only)
+        self._database.check_location(read_only=read_only)
         if read_only:
             self._database = ReadOnlyDatabase(real_path, lock_timeout)
-        self._connections = Connections(self._database)
+        self._connections = SqlitePool(self._database)
         self._close = weakref.finalize(self, self._connections.close)
         if not read_only:
             deadline = self._deadline()
@@ -132,10 +132,10 @@ class SqliteReceiver(Receiver):
         self._close()
 
     def claim(self, resource: str, grant: Claimant | Stamp) -> SqliteHandle:
-        return SqliteHandle(self, resource, self._take(Action.CLAIM, resource, grant))
+        return SqliteHandle(self, resource, self._claim_or_adopt(Action.CLAIM, resource, grant))
 
     def adopt(self, resource: str, grant: Claimant | Stamp) -> SqliteHandle:
-        return SqliteHandle(self, resource, self._take(Action.ADOPT, resource, grant))
+        return SqliteHandle(self, resource, self._claim_or_adopt(Action.ADOPT, resource, grant))
 
     def mark(self, resource: str) -> Mark | None:
         return self._read(check_name(resource, "resource"), _tables.read_state).mark
@@ -225,7 +225,7 @@ class SqliteReceiver(Receiver):
                 connection.execute(_BEGIN_BLOCK)
             with (
                 OpenBlock(resources, connection),
-                warning_of_orm_writes(resource),
+                orm_write_guard(resource),
                 Authorizer.enforce(connection, resource),
                 connection.user_factories(),
             ):

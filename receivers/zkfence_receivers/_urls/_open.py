@@ -70,9 +70,9 @@ def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
         elif url.kind == "postgres" and url.password:
             arguments = [Renewable(url.current_address)]
         elif url.kind == "mysql" and url.password:
-            from .._mysql._url import connecting_to
+            from .._mysql._url import connection_factory
 
-            factory = Renewable(lambda: connecting_to(url.current_address()))
+            factory = Renewable(lambda: connection_factory(url.current_address()))
             arguments = [lambda: factory()()]
         elif url.kind == "gateway":
             options.update(key=gateway_key(options.pop("key_file", None)), tls=_tls(options))

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import IO, Final
 
 from .._receiver import Receiver, Reply, Request
-from .._request_events import telling
+from .._request_events import timed_request
 from .._shared._durations import Duration, seconds
 from .._streams._staged import StagedDataset, StagedStream
 from ..words import Action, Claimant, Mark, ReceiverError, Refused, Stamp, StoreFailed, Token, check_name
@@ -107,12 +107,12 @@ class VersionedReceiver(Receiver):
         self._sweep_if_due(resource, stamp.token)
         return self._stage_dataset(resource, stamp)
 
-    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:
+    def _raise_if_stale(self, resource: str, stamp: Stamp) -> None:
         with suppress(StoreFailed):  # this check is advisory; the commit enforces fencing
             try:
                 Request(resource, Action.WRITE, stamp, claimed=True).judge(self.mark(resource), data_present=False)
             except Refused:
-                with telling(self, resource, Action.WRITE, stamp):
+                with timed_request(self, resource, Action.WRITE, stamp):
                     raise
 
     def _sweep_if_due(self, resource: str, stager: Token | None) -> None:
@@ -153,5 +153,5 @@ class _Datasets(Receiver):
             self._receiver._try_sweep(request.resource, staged=True)
         return reply
 
-    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:
-        self._receiver._raise_if_fenced_off(resource, stamp)
+    def _raise_if_stale(self, resource: str, stamp: Stamp) -> None:
+        self._receiver._raise_if_stale(resource, stamp)

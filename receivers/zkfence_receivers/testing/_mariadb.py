@@ -63,7 +63,7 @@ class LocalMariaDB(UnprivilegedServer):
     """
 
     _kind = "MariaDB"
-    _patience = 60.0  # MySQL starts slowly on a busy machine
+    _startup_timeout = 60.0  # MySQL starts slowly on a busy machine
 
     def __init__(
         self,
@@ -136,7 +136,7 @@ class LocalMariaDB(UnprivilegedServer):
     def _data(self) -> Path:
         return self.folder / "data"
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         """Check the greeting: a 3-byte length, sequence number 0, then protocol version 10 (255 for an error)."""
         try:
             with socket.create_connection((LOOPBACK, self.port), 1.0) as connection:

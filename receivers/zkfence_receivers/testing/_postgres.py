@@ -141,7 +141,7 @@ class LocalPostgres(UnprivilegedServer):
     def _data(self) -> Path:
         return self.folder / "data"
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         """Check the state in ``postmaster.pid``, and also its PID, because a killed server leaves a stale file."""
         try:
             lines = (self._data / "postmaster.pid").read_text().splitlines()
@@ -206,7 +206,7 @@ class LocalPgBouncer(UnprivilegedServer):
         database = f"{DATABASE} = host={self._server.host} port={self._server.port} dbname={DATABASE}"
         return [binary, str(self._write_secret("pgbouncer.ini", f"[databases]\n{database}\n[pgbouncer]\n{lines}"))]
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         with contextlib.suppress(OSError), socket.create_connection((LOOPBACK, self.port), 1.0) as connection:
             connection.sendall(_SSL_REQUEST)
             return connection.recv(1) in (b"N", b"S")

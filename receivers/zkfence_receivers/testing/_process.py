@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from zkfence_receivers.words import ZkfenceError
 
-from ._signals import children_of, freeze, has_ended, thaw
+from ._signals import children_of, freeze, has_exited, thaw
 from ._wait import wait_until
 
 # Write the PID file before exec, so that the server never runs without the watchdog knowing its PID. If the watchdog
@@ -64,7 +64,7 @@ done
 """
 
 
-class State(enum.Enum):
+class ProcessState(enum.Enum):
     """The state of a server process."""
 
     RUNNING = "running"
@@ -105,13 +105,13 @@ class ServerProcess:
         self.log = self.folder / "log"
         self._pid_file = self.folder / "pid"
         self._popen: subprocess.Popen[bytes] | None = None
-        self._state = State.EXITED
+        self._state = ProcessState.EXITED
         self._log_start = 0
         self._owner = os.getpid()
         workspace.add(self)
 
     @property
-    def state(self) -> State:
+    def state(self) -> ProcessState:
         """The current state. Polls the process to detect an unexpected exit."""
         if os.getpid() != self._owner:
             # A fork is not the server's parent, so poll() would report an exit and the PID file would be removed.
@@ -123,7 +123,7 @@ class ServerProcess:
     @property
     def running(self) -> bool:
         """Whether the process exists, even if it is paused."""
-        return self.state is not State.EXITED
+        return self.state is not ProcessState.EXITED
 
     @property
     def pid(self) -> int:
@@ -145,7 +145,7 @@ class ServerProcess:
                 start_new_session=True,
                 **({} if self._user is None else self._user.popen_options()),
             )
-        self._state = State.RUNNING
+        self._state = ProcessState.RUNNING
 
     def wait_until_ready(self, ready: Callable[[int], bool], timeout: float) -> None:
         """Wait until ``ready(pid)`` is true. Raises `ServerFailed` if the process exits first or the wait times out."""
@@ -160,7 +160,7 @@ class ServerProcess:
 
     def pause(self) -> None:
         """Send SIGSTOP and wait until the process has stopped. Connections stay open but get no response."""
-        self._change_state(State.PAUSED, freeze)
+        self._change_state(ProcessState.PAUSED, freeze)
         for child in children_of(self.pid):  # the stopped parent cannot fork any more
             with contextlib.suppress(ProcessLookupError):
                 freeze(child)
@@ -168,7 +168,7 @@ class ServerProcess:
     def resume(self) -> None:
         """Resume the process with SIGCONT. Has no effect if it is not paused."""
         self._thaw_children()
-        self._change_state(State.RUNNING, thaw)
+        self._change_state(ProcessState.RUNNING, thaw)
 
     def kill(self) -> None:
         """Send SIGKILL, even if the process is paused, and wait for it to exit. Does nothing if it has exited."""
@@ -181,7 +181,7 @@ class ServerProcess:
                     os.kill(child, signal.SIGKILL)
             popen.kill()
             popen.wait()
-            wait_until(lambda: all(map(has_ended, children)), _EXIT_TIMEOUT)
+            wait_until(lambda: all(map(has_exited, children)), _EXIT_TIMEOUT)
             self._mark_exited()
 
     def discard(self) -> None:
@@ -215,7 +215,7 @@ class ServerProcess:
             log.seek(self._log_start)
             return b"\n".join(log.read().splitlines()[-_TAIL_LINES:]).decode(errors="replace")
 
-    def _change_state(self, state: State, change: Callable[[int], None]) -> None:
+    def _change_state(self, state: ProcessState, change: Callable[[int], None]) -> None:
         try:
             change(self._running_popen().pid)
         except ProcessLookupError:
@@ -236,7 +236,7 @@ class ServerProcess:
     def _mark_exited(self) -> None:
         # The PID may now be reused, so the watchdog must not kill it.
         self._pid_file.unlink(missing_ok=True)
-        self._state = State.EXITED
+        self._state = ProcessState.EXITED
 
 
 class Workspace:

@@ -55,7 +55,7 @@ class LocalRedis(LocalServer):
     """
 
     _kind: ClassVar = "Redis"
-    _patience: ClassVar = 10.0
+    _startup_timeout: ClassVar = 10.0
 
     def __init__(
         self, *, config: Mapping[str, str | int] | None = None, executable: str | os.PathLike[str] | None = None
@@ -97,7 +97,7 @@ class LocalRedis(LocalServer):
         password = self._config.get("requirepass")
         return None if password is None else str(password)
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         """Return whether process ``pid`` is listening on the port and has finished loading its data."""
         authenticate = f"AUTH {self._password}\r\n" if self._password else ""
         response = _query(self.port, f"{authenticate}INFO\r\n")

@@ -35,7 +35,7 @@ run_simple(sys.argv[1], int(sys.argv[2]), app, threaded=False, request_handler=M
 class LocalObjectStore(LocalServer):
     """A `LocalServer` that serves the S3 API on its first port. Its clients are thread-safe."""
 
-    _patience: ClassVar[float] = 30.0
+    _startup_timeout: ClassVar[float] = 30.0
 
     @property
     def url(self) -> str:
@@ -68,7 +68,7 @@ class LocalObjectStore(LocalServer):
         )
         return client
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         """Return whether the server can store and read an object."""
         del pid
         # Write a non-empty object and read it back: SeaweedFS accepts empty objects before it has loaded its volumes.

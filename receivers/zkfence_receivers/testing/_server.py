@@ -33,7 +33,7 @@ class LocalServer(ABC):
 
     _kind: ClassVar[str]  # used in messages and directory names
     _ports_needed: ClassVar[int] = 1
-    _patience: ClassVar[float] = 20.0  # seconds
+    _startup_timeout: ClassVar[float] = 20.0  # seconds
 
     def __init__(self) -> None:
         self._workspace: Workspace | None = None
@@ -92,7 +92,7 @@ class LocalServer(ABC):
 
         Raises `ServerFailed`, with the last lines of the log, if it exits or times out.
         """
-        self._started().wait_until_ready(self._answers, timeout or self._patience)
+        self._started().wait_until_ready(self._is_ready, timeout or self._startup_timeout)
 
     def pause(self) -> None:
         """Pause all server processes with SIGSTOP. Connections stay open but get no response."""
@@ -141,7 +141,7 @@ class LocalServer(ABC):
         """Set up the server's directory and return its command line. The ports are already allocated."""
 
     @abstractmethod
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         """Return whether process ``pid`` responds on its port."""
 
     def _started(self) -> ServerProcess:

@@ -23,14 +23,14 @@ def freeze(pid: int) -> None:
     """
     os.kill(pid, signal.SIGSTOP)
     wait_until(lambda: _thread_states(pid) <= _STOPPED | _EXITED, _STOP_TIMEOUT, every=0.001)
-    if has_ended(pid):
+    if has_exited(pid):
         raise ProcessLookupError(f"process {pid} has exited")
 
 
 def thaw(pid: int) -> None:
     """Send SIGCONT. Raises ProcessLookupError if the process does not exist or has exited."""
     os.kill(pid, signal.SIGCONT)
-    if has_ended(pid):
+    if has_exited(pid):
         raise ProcessLookupError(f"process {pid} has exited")
 
 
@@ -44,7 +44,7 @@ def children_of(pid: int) -> list[int]:
     return [int(child) for child, parent in pairs if parent == str(pid)]
 
 
-def has_ended(pid: int) -> bool:
+def has_exited(pid: int) -> bool:
     """Return whether the process no longer exists or is a zombie."""
     return _thread_states(pid) <= _EXITED
 

@@ -149,7 +149,7 @@ class Steps:
                 grant.check()
             assert session._heartbeat._is_running
         with gevent.Timeout(50):
-            while not session._heartbeat._is_resting:
+            while not session._heartbeat._is_idle:
                 gevent.sleep(0.02)
 
     def killed_greenlet_leaves_no_node(self) -> None:

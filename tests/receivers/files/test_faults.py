@@ -106,7 +106,7 @@ def count_fsyncs(
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", lambda fd: (synced.append(fd), fsync(fd)))
         request()
-    folders = sum(fd in (store._root.data.fd, store._root.ours.fd) for fd in synced)
+    folders = sum(fd in (store._root.data.fd, store._root.meta.fd) for fd in synced)
     return len(synced) - folders, folders
 
 
@@ -144,7 +144,7 @@ def test_change_is_redone_after_directory_fsync_failure(
     """After a failed fsync, a later one can succeed although the change was lost, so the change must be redone."""
     store.claim("report", stamp(7)).write(b"one")
     fsync, rename = os.fsync, os.rename
-    folders = {store._root.data.fd, store._root.ours.fd}
+    folders = {store._root.data.fd, store._root.meta.fd}
     broken, renamed = True, 0
 
     def failing(fd: int) -> None:
@@ -185,7 +185,7 @@ def test_file_fsync_failure_changes_nothing(store: FileReceiver, monkeypatch: py
     report = store.claim("report", stamp(7))
     report.write(b"one")
     mark, fsync = store.mark("report"), os.fsync
-    folders = {store._root.data.fd, store._root.ours.fd}
+    folders = {store._root.data.fd, store._root.meta.fd}
 
     def failing(fd: int) -> None:
         if fd not in folders:

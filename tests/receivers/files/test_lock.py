@@ -159,7 +159,7 @@ def test_lock_is_released_after_any_exception(
         assert another.submit(report.read).result() == b"two"
     report.write(b"three")
     assert report.read() == b"three"
-    ours = Path(store._root.ours.path)
+    ours = Path(store._root.meta.path)
     assert {path.name for path in ours.iterdir()} == {"+store.lock", "+store.mark", "report.lock", "report.mark"}
 
 
@@ -222,14 +222,14 @@ def test_lock_stays_exclusive_if_lock_file_is_removed(tmp_path: Path, how: str) 
     with FileReceiver(tmp_path / "store") as store:
         lock_file = tmp_path / "store" / ".zkfence" / "report.lock"
         inside: list[str] = []
-        one, two = Locks(store._root.ours, 10), Locks(store._root.ours, 10)
+        one, two = Locks(store._root.meta, 10), Locks(store._root.meta, 10)
         waiting = threading.Event()
 
         def wait() -> None:
             waiting.set()
             with one.hold("report.lock", "report"):
                 inside.append("one")
-                with pytest.raises(StoreBusy), Locks(store._root.ours, 0).hold("report.lock", "report"):
+                with pytest.raises(StoreBusy), Locks(store._root.meta, 0).hold("report.lock", "report"):
                     inside.append("somebody else")
 
         with two.hold("report.lock", "report"):
@@ -274,7 +274,7 @@ def test_interrupted_write_is_synced_before_duplicate_reply(
     """After a crash between the rename and the directory fsync, the data is visible but not yet durable."""
     report = store.claim("report", Stamp(7, op=1))
     second = Stamp(7, op=2)
-    fsync, folders = os.fsync, {store._root.data.fd, store._root.ours.fd}
+    fsync, folders = os.fsync, {store._root.data.fd, store._root.meta.fd}
 
     def killed(fd: int) -> None:
         if fd in folders:

@@ -40,7 +40,7 @@ def abandon(backend, store, token):
 def clock(monkeypatch):
     clock = SimpleNamespace(now=time.time())
     fake = SimpleNamespace(time=lambda: clock.now, monotonic=lambda: clock.now, time_ns=lambda: int(clock.now * 1e9))
-    for module in ("_versioned", "_object_store._resource"):
+    for module in ("_versions._receiver", "_object_store._resource"):
         monkeypatch.setattr(f"zkfence_receivers.{module}.time", fake)
     return clock
 

@@ -12,7 +12,7 @@ from pymysql.converters import conversions
 
 from tests.tools.lossy_proxy import Proxy
 from zkfence_receivers import Handle, MySQLReceiver, OutcomeUnknown, StoreFailed, UnsafeStore
-from zkfence_receivers._mysql._settings import Settings
+from zkfence_receivers._mysql._settings import MySQLSettings
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import Bench, add
@@ -48,10 +48,10 @@ def test_non_durable_server_is_rejected(bench: Bench, name: str, value: int) -> 
     ("values", "name"), [((1, 1, 0, 1, 0), "sync_binlog"), ((1, 0, 0, "OFF", 0), "innodb_doublewrite")]
 )
 def test_settings_unsafe_on_power_failure_are_rejected(values: tuple[object, ...], name: str) -> None:
-    settings = Settings.of(15, 10, "verify")
-    assert settings.judge("r", (1_000_000, 1, 0, 0, 1, 0)) > 400_000
+    settings = MySQLSettings.of(15, 10, "verify")
+    assert settings.check_server("r", (1_000_000, 1, 0, 0, 1, 0)) > 400_000
     with pytest.raises(UnsafeStore, match=rf"{name} is .*in my.cnf"):
-        settings.judge("r", (1_000_000, *values))
+        settings.check_server("r", (1_000_000, *values))
 
 
 def test_non_transactional_tables_are_rejected(bench: Bench) -> None:

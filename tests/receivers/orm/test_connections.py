@@ -24,7 +24,7 @@ from zkfence_receivers import (
     TurnHeld,
     UnverifiedStore,
 )
-from zkfence_receivers._sql._orm._guard import may_write
+from zkfence_receivers._sql._orm._write_guard import may_write
 
 from .tools.databases import Grant, MariaDB, Postgres
 from .tools.orms import SESSIONS, Core, Django, Mysqlclient, SyncSession, Thing, only

@@ -38,14 +38,14 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 @pytest.fixture
 def queries(env: OutboxEnv, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool, int]]:
     """Record each query as ``(is_scan, row_count)``. A scan is a query without keys."""
-    ask, seen = env.outbox._database.ask, []
+    ask, seen = env.outbox._database.run_query, []
 
     def spy(statement: str, *keys: str) -> Any:
         rows = ask(statement, *keys)
         seen.append((not keys, len(rows)))
         return rows
 
-    monkeypatch.setattr(env.outbox._database, "ask", spy)
+    monkeypatch.setattr(env.outbox._database, "run_query", spy)
     return seen
 
 

@@ -110,7 +110,7 @@ def test_routine_and_receiver_fence_each_other_for_any_name(bench: Bench) -> Non
         with bench.connection.transaction():
             fence(bench, name, stamp(7, lock=lock, holder=name))
             held = "SELECT classid::bigint << 32 | objid::bigint FROM pg_locks WHERE pid = pg_backend_pid() AND "
-            assert bench.sql(held + "locktype = 'advisory'") == [(Tables(bench.schema).number(name),)]
+            assert bench.sql(held + "locktype = 'advisory'") == [(Tables(bench.schema).advisory_key(name),)]
         fence(bench, name, stamp(8, lock=lock))
         with pytest.raises(StaleToken):
             older.write(b"late")

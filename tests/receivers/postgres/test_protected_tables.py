@@ -133,7 +133,7 @@ def test_block_covers_only_its_connection_and_resources(bench: Bench, store: Pos
 def test_fence_in_other_store_is_not_accepted(bench: Bench, store: PostgresReceiver) -> None:
     with contextlib.closing(Bench(bench.server)) as other, rejected(), fenced(other, "order-1"):
         fence(bench, "order-1", stamp(7))  # Committed concurrently by a later transaction.
-        other.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).number("order-1"))
+        other.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).advisory_key("order-1"))
         other.sql(bench.qualify(UPDATE))
 
 
@@ -161,7 +161,7 @@ def test_earlier_release_passes_trigger_only_for_changes(
 ) -> None:
     store.claim("order-1", Grant(6, Mode.READ))
     with contextlib.nullcontext() if written else rejected(), bench.connection.transaction():
-        bench.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).number("order-1"))
+        bench.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).advisory_key("order-1"))
         bench.sql("UPDATE marks SET token = 7, written = %s, lock = %s", written, LOCK)
         bench.sql(UPDATE)
         bench.sql(UPDATE)

@@ -27,7 +27,7 @@ from zkfence_receivers import (
     UnverifiedStore,
 )
 from zkfence_receivers._postgres._connections import check_committed
-from zkfence_receivers._postgres._settings import Settings
+from zkfence_receivers._postgres._settings import PostgresSettings
 from zkfence_receivers._postgres._steps import Result, Send
 from zkfence_receivers.testing import LocalPgBouncer, LocalPostgres
 from zkfence_receivers.testing._wait import wait_until
@@ -304,15 +304,15 @@ def test_commit_with_rollback_status_raises() -> None:
 
 
 def test_unreadable_server_setting_warns_unverified() -> None:
-    settings = Settings.of(2.0, 1.0, "verify")
+    settings = PostgresSettings.of(2.0, 1.0, "verify")
     with pytest.warns(UnverifiedStore, match="fsync"):
-        settings.judge("r", [None, b"on", b"150000", b"false"])
+        settings.check_server("r", [None, b"on", b"150000", b"false"])
     assert settings.durability == "unverified"
     with warnings.catch_warnings():
         warnings.simplefilter("error")
-        settings.judge("r", [None, b"on", b"150000", b"false"])  # Warns only once.
+        settings.check_server("r", [None, b"on", b"150000", b"false"])  # Warns only once.
     with pytest.raises(UnsafeStore, match="13 or later"):
-        settings.judge("r", [b"on", b"on", b"120005", b"false"])
+        settings.check_server("r", [b"on", b"on", b"120005", b"false"])
 
 
 def test_permission_error_lists_required_privileges(bench: Bench) -> None:

@@ -213,7 +213,7 @@ def test_write_waits_while_cluster_is_down(
 def test_keys_split_across_nodes_raise_store_failed(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_connections, "PAUSES", (0.0,))
+    monkeypatch.setattr(_connections, "RETRY_DELAYS", (0.0,))
     store = RedisReceiver(client, prefix=prefix)
     handle = store.claim("half", stamp(7))
     handle.write(b"one")

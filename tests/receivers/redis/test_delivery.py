@@ -299,7 +299,7 @@ def test_oversized_value_changes_nothing(server: LocalRedis, direct: redis.Redis
 
 
 def test_invalid_bulk_length_error_names_setting() -> None:
-    translated = translate("r", redis.ResponseError("Protocol error: invalid bulk length"), unclear=False)
+    translated = translate("r", redis.ResponseError("Protocol error: invalid bulk length"), in_doubt=False)
     assert isinstance(translated, StoreFailed)
     assert "raise proto-max-bulk-len" in str(translated)
 

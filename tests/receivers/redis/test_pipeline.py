@@ -28,7 +28,7 @@ from zkfence_receivers._redis._library import RULE, SCRIPTS
 from zkfence_receivers._redis._pipelines._commands import COMMANDS
 from zkfence_receivers._redis._pipelines._msgpack import pack_integer, pack_list, pack_text, unpack
 from zkfence_receivers._redis._pipelines._pipeline import Pipeline
-from zkfence_receivers._redis._pipelines._recorder import MOST_ARGUMENTS
+from zkfence_receivers._redis._pipelines._recorder import MAX_ARGUMENTS
 from zkfence_receivers._redis._receiver import RedisHandle
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._wait import wait_until
@@ -395,7 +395,7 @@ REFUSED: dict[str, Step] = {
     "empty": lambda p: p.execute_command(""),
     "without a key": lambda p: p.execute_command("DEL"),
     "rounded": lambda p: p.bitfield("b").get("i64", 0).execute(),
-    "too many arguments": lambda p: p.delete(*["k"] * (MOST_ARGUMENTS + 1)),
+    "too many arguments": lambda p: p.delete(*["k"] * (MAX_ARGUMENTS + 1)),
 }
 
 
@@ -556,12 +556,12 @@ def test_inexact_integer_result_fails_pipeline(client: redis.Redis, handle: Redi
 
 
 def test_maximum_arguments_and_many_commands_are_supported(client: redis.Redis, handle: RedisHandle) -> None:
-    keys = [f"k{number}" for number in range(MOST_ARGUMENTS // 2)]
+    keys = [f"k{number}" for number in range(MAX_ARGUMENTS // 2)]
     with handle.pipeline() as pipe:
-        pipe.mset(dict.fromkeys(keys, "x")).sadd("set", *range(MOST_ARGUMENTS - 1))
+        pipe.mset(dict.fromkeys(keys, "x")).sadd("set", *range(MAX_ARGUMENTS - 1))
         for number in range(3000):
             pipe.set(f"n{number}", "y" * 50)
-    assert pipe.results == [True, MOST_ARGUMENTS - 1] + [True] * 3000
+    assert pipe.results == [True, MAX_ARGUMENTS - 1] + [True] * 3000
     assert client.mget(keys) == [b"x"] * len(keys)
 
 

@@ -19,7 +19,7 @@ from zkfence_receivers import (
     StoreFailed,
     Unfenced,
 )
-from zkfence_receivers._redis._wire import read_answer
+from zkfence_receivers._redis._wire import read_result
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.words import decode_component
@@ -140,7 +140,7 @@ def test_read_response_is_not_copied() -> None:
     data = bytes(1_000_000)
     tracemalloc.start()
     try:
-        assert read_answer("r", [b"admitted", data]).rest == [data]
+        assert read_result("r", [b"admitted", data]).rest == [data]
         assert tracemalloc.get_traced_memory()[1] < len(data)
     finally:
         tracemalloc.stop()

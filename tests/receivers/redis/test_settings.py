@@ -14,7 +14,7 @@ from redis.retry import Retry
 
 from tests.tools.waiting import eventually
 from zkfence_receivers import RedisReceiver, Stamp, StoreFailed, Token, UnsafeStore, UnverifiedStore
-from zkfence_receivers._redis import _settings
+from zkfence_receivers._redis import _durability
 from zkfence_receivers.testing import LocalRedis
 
 from .tools.hanging import LONG_TIMEOUT, set_socket_timeout
@@ -117,7 +117,7 @@ def test_volatile_eviction_policy_is_accepted(client: redis.Redis) -> None:
 
 
 def test_server_is_rejected_until_first_aof_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_settings, "LOOKS", 1)
+    monkeypatch.setattr(_durability, "AOF_POLL_ATTEMPTS", 1)
     with LocalRedis(config={"appendonly": "no"}) as server, server.client() as client:
         for number in range(100):
             client.set(f"filler-{number}", "x")
@@ -129,7 +129,7 @@ def test_server_is_rejected_until_first_aof_is_written(monkeypatch: pytest.Monke
         client.config_set("appendonly", "no")  # terminates the slow AOF rewrite process
         client.config_set("rdb-key-save-delay", 1000)
         client.config_set("appendonly", "yes")
-        monkeypatch.setattr(_settings, "LOOKS", 1000)
+        monkeypatch.setattr(_durability, "AOF_POLL_ATTEMPTS", 1000)
         store.claim("r", STAMP).write(b"data")  # waits until the AOF is written
         assert client.info("persistence")["aof_rewrite_in_progress"] == 0
 

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 
 from zkfence_receivers import Mark, MarkCorrupt, Token
 from zkfence_receivers._object_store._backoff import Backoff
-from zkfence_receivers._object_store._boto3 import failed_call
-from zkfence_receivers._object_store._errors import Failed, InDoubt
-from zkfence_receivers._object_store._objects import Found
-from zkfence_receivers._object_store._pointer import HISTORY, Body, Fate, Keys, Pointer
-from zkfence_receivers._object_store._resource import State, StoredResource
+from zkfence_receivers._object_store._boto3 import classify_error
+from zkfence_receivers._object_store._errors import CallFailed, InDoubt
+from zkfence_receivers._object_store._objects import ObjectContent
+from zkfence_receivers._object_store._pointer import HISTORY, Body, Keys, Pointer, WriteOutcome
+from zkfence_receivers._object_store._resource import PointerState, StoredResource
 
 MARK = Mark(Token(2**63 - 1), Token(2**53 + 1), "n/l", "guid", 2**53 - 1, "digest", None)
 BODY = Body("p/.zkfence/r/body/1", 3, "abc")
@@ -89,17 +89,17 @@ def chain(before: Pointer | None, length: int) -> Pointer | None:
 def test_write_outcome_is_correct_or_unknown(earlier: int, later: int, applied: bool) -> None:
     before = chain(None, earlier)
     sent = Pointer.after(before, MARK, None)
-    fate = sent.fate(chain(sent if applied else before, later))
+    outcome = sent.outcome(chain(sent if applied else before, later))
     if applied:
-        assert fate is (Fate.APPLIED if later < HISTORY else Fate.UNKNOWN)
+        assert outcome is (WriteOutcome.APPLIED if later < HISTORY else WriteOutcome.UNKNOWN)
     elif later == 0:
-        assert fate is Fate.OPEN
+        assert outcome is WriteOutcome.PENDING
     else:
-        assert fate is (Fate.NEVER if later < HISTORY else Fate.UNKNOWN)
+        assert outcome is (WriteOutcome.SUPERSEDED if later < HISTORY else WriteOutcome.UNKNOWN)
 
 
 def test_outcome_is_unknown_if_pointer_was_deleted() -> None:
-    assert Pointer.after(chain(None, 3), MARK, None).fate(None) is Fate.UNKNOWN
+    assert Pointer.after(chain(None, 3), MARK, None).outcome(None) is WriteOutcome.UNKNOWN
 
 
 def test_rejected_retry_leaves_outcome_in_doubt() -> None:
@@ -108,9 +108,9 @@ def test_rejected_retry_leaves_outcome_in_doubt() -> None:
     old, others = Pointer.after(None, mark, None), Pointer(mark, None, tuple(f"{n:016x}" for n in range(HISTORY)))
     sent = Pointer.after(old, mark, None)
 
-    def error(status: int) -> Failed:
+    def error(status: int) -> CallFailed:
         response: Any = {"Error": {"Code": "x"}, "ResponseMetadata": {"HTTPStatusCode": status, "RetryAttempts": 0}}
-        return failed_call(ClientError(response, "PutObject"))
+        return classify_error(ClientError(response, "PutObject"))
 
     class Store:
         backoff = Backoff(5)
@@ -120,9 +120,9 @@ def test_rejected_retry_leaves_outcome_in_doubt() -> None:
         def replace(self, key: str, data: bytes, etag: str | None) -> None:
             raise self.errors.pop(0)
 
-        def get(self, key: str) -> Found:
-            return Found(self.pointers.pop(0).to_json(), '"etag"', 0)
+        def get(self, key: str) -> ObjectContent:
+            return ObjectContent(self.pointers.pop(0).to_json(), '"etag"', 0)
 
     store: Any = Store()
     with pytest.raises(InDoubt):
-        StoredResource(store, Keys.of("zkfence", "r"), "r").swap(State(old, '"etag"'), sent)
+        StoredResource(store, Keys.of("zkfence", "r"), "r").swap(PointerState(old, '"etag"'), sent)

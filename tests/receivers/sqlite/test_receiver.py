@@ -31,7 +31,7 @@ from zkfence_receivers import (
     aio,
 )
 from zkfence_receivers._sqlite import _database
-from zkfence_receivers._sqlite._connections import BorrowedConnection, Connections, WriteTransaction
+from zkfence_receivers._sqlite._connections import BorrowedConnection, SqlitePool, WriteTransaction
 from zkfence_receivers._sqlite._errors import translated
 
 
@@ -486,7 +486,7 @@ def test_overflow_error_is_translated_to_store_failed() -> None:
         raise OverflowError("BLOB longer than INT_MAX bytes")
 
 
-@pytest.mark.parametrize("interrupted", [BorrowedConnection.__exit__, WriteTransaction.__exit__, Connections.give_back])
+@pytest.mark.parametrize("interrupted", [BorrowedConnection.__exit__, WriteTransaction.__exit__, SqlitePool.put_back])
 def test_interrupt_during_cleanup_releases_write_lock(tmp_path: Path, interrupted: Callable[..., object]) -> None:
     def trace(frame: FrameType, event: str, argument: object) -> None:
         if frame.f_code is interrupted.__code__:  # type: ignore[attr-defined]

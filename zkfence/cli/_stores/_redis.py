@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     import redis
     from redis.cluster import RedisCluster
 
-    from zkfence_receivers._redis._admin import Survey
+    from zkfence_receivers._redis._admin import ServerReport
 
 Url = Annotated[
     str,
@@ -87,7 +87,7 @@ class RedisStore(StoreAdapter):
         return found
 
 
-def _format_survey(survey: Survey) -> str:
+def _format_survey(survey: ServerReport) -> str:
     info = survey.info
     version = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version", "?")
     library = {None: "unavailable (scripts are used)", 0: "loaded on first use"}.get(

@@ -48,10 +48,10 @@ class SqliteStore(StoreAdapter):
     @contextmanager
     def _open_for_test_claim(self) -> Iterator[OpenedStore]:
         from zkfence_receivers import SqliteReceiver
-        from zkfence_receivers._sqlite._database import Database
+        from zkfence_receivers._sqlite._database import DatabaseFile
 
         if self._is_new():
-            Database(self._file, 0).check_place()
+            DatabaseFile(self._file, 0).check_location()
             with (
                 scratch_dir(self._file.parent) as directory,
                 SqliteReceiver(directory / "trial.db", **self.url.options) as trial,

@@ -14,7 +14,7 @@ from .._keys import AllowedKeys
 from ._commands import Command, NamedCommand, find_command
 from ._msgpack import pack_list, pack_text
 
-MOST_ARGUMENTS: Final = 7_900  # Lua's stack is limited to 8,000 values
+MAX_ARGUMENTS: Final = 7_900  # Lua's stack is limited to 8,000 values
 
 _NOT_ALLOWED: Final = (
     "{} is not allowed in a fenced pipeline, which supports only non-blocking commands on explicitly named keys of the "
@@ -114,8 +114,8 @@ class Recorder(CoreCommands):
     def _rejection_reason(self, found: NamedCommand, arguments: Sequence[bytes], keys: Sequence[bytes]) -> str | None:
         if not keys:
             return "the command requires a key"
-        if len(arguments) > MOST_ARGUMENTS:
-            return f"{len(arguments)} arguments exceed the limit of {MOST_ARGUMENTS}; split the command"
+        if len(arguments) > MAX_ARGUMENTS:
+            return f"{len(arguments)} arguments exceed the limit of {MAX_ARGUMENTS}; split the command"
         for key in keys:
             if why := self._allowed.rejection_reason(key):
                 return why

@@ -16,15 +16,15 @@ from __future__ import annotations
 
 from ._block import AUTOCOMMIT, OWN_LEVEL, WRONG_DRIVER, Joined
 from ._dispatch import (
-    AsyncSession,
+    AsyncSqlAlchemySession,
     DjangoConnection,
-    Session,
+    SqlAlchemySession,
     async_block_of,
     async_driver_connection,
     async_orm_block,
     driver_connection,
     orm_block,
-    warning_of_orm_writes,
+    orm_write_guard,
     watch_orms,
 )
 
@@ -32,15 +32,15 @@ __all__ = [
     "AUTOCOMMIT",
     "OWN_LEVEL",
     "WRONG_DRIVER",
-    "AsyncSession",
+    "AsyncSqlAlchemySession",
     "DjangoConnection",
     "Joined",
-    "Session",
+    "SqlAlchemySession",
     "async_block_of",
     "async_driver_connection",
     "async_orm_block",
     "driver_connection",
     "orm_block",
-    "warning_of_orm_writes",
+    "orm_write_guard",
     "watch_orms",
 ]

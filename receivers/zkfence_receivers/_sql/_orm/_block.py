@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from ...words import ReceiverError, TransactionEnded
 from .._job import Job
-from ._guard import Guard
+from ._write_guard import Guard
 
 WRONG_DRIVER: Final = (
     "expected a session or connection that uses {}, got one that uses {}. With other drivers, call the SQL routine: "

@@ -11,10 +11,10 @@ from typing import Any, Protocol
 from .._job import Job
 from .._open_blocks import OpenBlock, open_block_on
 from ._block import Fence, Joined, OrmBlock
-from ._guard import Guard
+from ._write_guard import Guard
 
 
-class Session(Protocol):
+class SqlAlchemySession(Protocol):
     """A structural type for a SQLAlchemy ``Session`` or ``Connection``."""
 
     def commit(self) -> None: ...
@@ -25,7 +25,7 @@ class Session(Protocol):
     def connection(self) -> Any: ...
 
 
-class AsyncSession(Protocol):
+class AsyncSqlAlchemySession(Protocol):
     """A structural type for a SQLAlchemy ``AsyncSession`` or ``AsyncConnection``."""
 
     async def commit(self) -> None: ...
@@ -55,7 +55,7 @@ def watch_orms() -> None:
         watch_connections()
 
 
-def warning_of_orm_writes(resource: str) -> Guard:
+def orm_write_guard(resource: str) -> Guard:
     """Return a guard that warns about ORM writes in a non-ORM block, in case the user forgot to pass the session."""
     watch_orms()
     return Guard(resource, strict=False)

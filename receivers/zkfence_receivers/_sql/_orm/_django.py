@@ -16,7 +16,7 @@ from ...words import TransactionEnded
 from .._job import Job
 from ._block import Joined, OrmBlock
 from ._django_objects import SavedObjects, SnapshotHook, blocks
-from ._guard import NESTED, current_guard
+from ._write_guard import NESTED, current_guard
 
 _TEST_PREFIX: Final = "test_"  # Django's test runner does not record that it has switched databases
 

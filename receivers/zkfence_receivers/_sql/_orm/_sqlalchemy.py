@@ -16,8 +16,8 @@ from sqlalchemy.exc import DBAPIError
 from ...words import UnverifiedStore
 from .._job import Job
 from ._block import Joined, OrmBlock
-from ._guard import NESTED, Guard, current_guard
 from ._sqlalchemy_objects import LoadedObjects
+from ._write_guard import NESTED, Guard, current_guard
 
 # Keyed by session and connection, because a web framework may enter a block in one thread and run its body in another.
 _guards: Final[WeakKeyDictionary[Any, Guard]] = WeakKeyDictionary()

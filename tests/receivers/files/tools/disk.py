@@ -91,7 +91,7 @@ class Recorder:
 
     def __init__(self, store: FileReceiver) -> None:
         self.events: list[Event] = []
-        self._roots = {store._root.data.fd: "data", store._root.ours.fd: "ours"}
+        self._roots = {store._root.data.fd: "data", store._root.meta.fd: "ours"}
         self._folders = dict(self._roots)
         self._inodes: dict[int, int] = {}
         self._numbers = itertools.count(1)

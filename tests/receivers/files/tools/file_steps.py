@@ -155,7 +155,7 @@ class Scenario:
         self.history = [earlier for earlier in history if isinstance(earlier, Request)]
         self.is_warm = is_warm
         self.store = store
-        self._root, self._ours = Path(store._root.data.path), Path(store._root.ours.path)
+        self._root, self._ours = Path(store._root.data.path), Path(store._root.meta.path)
         self._files: dict[Path, tuple[bytes, bytes | None]] = {}
         self.restore()
         for earlier in history:

@@ -22,7 +22,7 @@ NEWLINE = "\n"
 
 class Azurite(LocalServer):
     _kind: ClassVar[str] = "Azurite"
-    _patience: ClassVar[float] = 60.0
+    _startup_timeout: ClassVar[float] = 60.0
 
     def store(self) -> AzureStore:
         return azure_store(self.port)
@@ -36,7 +36,7 @@ class Azurite(LocalServer):
         options = ["--silent", "--disableTelemetry", "--skipApiVersionCheck", "--inMemoryPersistence"]
         return [binary, "--blobHost", LOOPBACK, "--blobPort", port, *options]
 
-    def _answers(self, pid: int) -> bool:
+    def _is_ready(self, pid: int) -> bool:
         """Create the test container, which obstore cannot do, and return whether it exists."""
         path, ms_headers = f"/{ACCOUNT}/{CONTAINER}", f"x-ms-date:{formatdate(usegmt=True)}\nx-ms-version:2021-12-02"
         signed = f"PUT{12 * NEWLINE}{ms_headers}\n/{ACCOUNT}{path}\nrestype:container".encode()

@@ -10,7 +10,7 @@ from kazoo.protocol.connection import _CONNECTION_DROP
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, FencedSemaphore
-from zkfence._session import _revived
+from zkfence._session import _orphaned_nodes
 from zkfence._session._session import Session
 from zkfence.testing import LocalEnsemble
 
@@ -33,7 +33,7 @@ def test_reconnect_removes_only_untracked_own_contenders(
         zk._call(_CONNECTION_DROP, None)
         eventually(lambda: zk.connected and len(zk.retry(zk.get_children, counter)) < 4, "one node is removed")
         done = threading.Event()
-        Session.of(zk).run_errand(done.set)
+        Session.of(zk).run_in_background(done.set)
         assert done.wait(60)
         assert before - set(zk.get_children(counter)) == {"x-0000000002"}
         held.check()
@@ -47,7 +47,7 @@ def test_unsupported_get_ephemerals_is_not_retried(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The server responds to an unknown opcode with an error and closes the connection."""
-    monkeypatch.setattr(_revived._GetEphemerals, "type", 120)
+    monkeypatch.setattr(_orphaned_nodes._GetEphemerals, "type", 120)
     with (
         zkfence.connect(zkfence_ensemble.hosts, session_timeout=30.0) as zk,
         FencedLock(zk, "a", namespace=zkfence_namespace),
@@ -57,7 +57,7 @@ def test_unsupported_get_ephemerals_is_not_retried(
         zk._call(_CONNECTION_DROP, None)
         eventually(lambda: len(states) >= 4, "the client reconnects twice")
         done = threading.Event()
-        Session.of(zk).run_errand(done.set)
+        Session.of(zk).run_in_background(done.set)
         assert done.wait(60)
         zk.retry(zk.exists, "/")
         assert len(states) == 4

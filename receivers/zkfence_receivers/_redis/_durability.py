@@ -27,7 +27,7 @@ _PATTERNS: Final = (b"*append*", b"maxmemory-policy")
 _SIZE_SETTING: Final = "proto-max-bulk-len"
 _MIN_VERSION: Final = (6, 2)
 _AOF_POLL_INTERVAL: Final = 0.1  # seconds between checks for the first append-only file
-LOOKS: Final = 50  # a new server usually writes that file within a second
+AOF_POLL_ATTEMPTS: Final = 50  # a new server usually writes that file within a second
 _SKIP_HINT: Final = 'To skip this check, pass durability="asserted" (?durability=asserted in a store URL)'
 
 
@@ -142,7 +142,7 @@ def read_info(*, pause: float = 0.0) -> Steps[Info]:
 
 def read_settings(info: Info) -> Steps[Findings]:
     """Read and evaluate the server's settings. ``info`` is the result of `read_info`."""
-    for _ in range(LOOKS):
+    for _ in range(AOF_POLL_ATTEMPTS):
         if not _is_creating_aof(info):
             break
         info = yield from read_info(pause=_AOF_POLL_INTERVAL)
