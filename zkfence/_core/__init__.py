@@ -4,15 +4,15 @@ Each step is a generator that yields ZooKeeper operations (`Batch`, `WaitChanged
 ``zkfence._session`` has drivers for threads and asyncio, and the tests have a simulator. The design follows psycopg's
 ``generators.py`` and ``waiting.py``.
 
-- ``_acquire``: the lock recipe, including lost responses. ``_attempt``: the state of one contender.
-- ``_queue``: which node a contender watches, and when it is granted.
-- ``_kinds``: which contenders block each other. ``_ordering``: their order.
+- ``_acquire``: the lock recipe and recovery from lost responses. ``_attempt``: the state of one contender.
+- ``_queue``: the state machine of a waiter, including watches and handoffs.
+- ``_kinds``: the lock types and their compatibility. ``_ordering``: a sorted index of contenders.
 - ``_semaphore``: slot assignment. ``_downgrade``: turning a writer into a reader.
 - ``_release``: deleting the contender's node and writing the watermark.
 - ``_epochs``: creating namespaces and locks, and epoch rollover.
 - ``_shared_epoch``: creating locks concurrently without contention on the epoch node.
 - ``_first_contender``: creating a counter path together with its first contender.
-- ``_cache``: what a session knows between acquisitions. ``_seal``: the watch that invalidates it.
+- ``_cache``: the per-session cache of lock state. ``_seal``: the watch that invalidates it.
 - ``_layout``: paths and data formats. ``_operations``: the requests and waits that a step can yield.
 - ``_contenders``: listing holders and waiters. ``_lock_nodes``: inspecting many locks in batches.
 - ``_eviction``: breaking a lock. ``_tidy``: removing unused locks. ``_repair``: raising epochs after a restore.

@@ -176,7 +176,7 @@ class Acquisition:
             return cast(Node, unwrap(snapshot))
 
     def _open(self, facts: LockFacts) -> Steps[None]:
-        """Open a reserved lock in a shared epoch, as its first contender. Raises `StartOver` if that fails."""
+        """Create a reserved lock's counter path and first contender in a shared epoch. Raises `StartOver` on a race."""
         try:
             yield from open_as_first(self._attempt, self._session, facts.epoch, opening(self._attempt, facts))
         except (BadVersion, NoNode, NodeExists, ConnectionLost):

@@ -308,8 +308,7 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
             (existing,) = yield from read(Get(ancestor))
             if isinstance(existing, NoNode):
                 replies = yield from send(Create(ancestor))
-                # A race or a lost response shows in the transaction below. Only errors such as access denied are
-                # raised.
+                # The transaction below detects a race or a lost response. Other errors are raised here.
                 if not isinstance(replies.results[0], Failure):
                     unwrap(replies.results[0])
         head: Create | SetData = Create(layout.namespace, identity)

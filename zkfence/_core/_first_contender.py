@@ -30,7 +30,7 @@ from ._release import find_own_node, guid_of, remove_marker
 def open_as_first(
     attempt: Attempt, session: SessionView, epoch: int, changes: Sequence[Create | Delete | SetData | Check]
 ) -> Steps[None]:
-    """Apply ``changes``, which give the lock this epoch, in one transaction with the counter path and the own node.
+    """Create the counter path and the attempt's node in one transaction with ``changes``, which set the epoch.
 
     If the attempt is not queued afterwards, raises the transaction's failure, or `NoNode` if the node was deleted.
     """

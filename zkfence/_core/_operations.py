@@ -174,9 +174,7 @@ class NotEmpty(Failure):
 
 
 class ConnectionLost(Failure):
-    """The connection was lost, so a write may or may not have been applied. This is reported only after
-    reconnecting, so the caller can retry immediately.
-    """
+    """The request got no response and may have been applied. Reported after the reconnect, so retry immediately."""
 
 
 class Throttled(ConnectionLost):

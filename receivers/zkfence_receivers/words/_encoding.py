@@ -48,9 +48,7 @@ def decode_component(component: str) -> str:
 
 
 def load_object(text: str | bytes) -> dict[str, Any]:
-    """Parse a JSON object. Raises ValueError for any other input, and for duplicate keys at any depth, which parsers
-    resolve differently.
-    """
+    """Parse a JSON object. Raises ValueError for other input and for duplicate keys, on which parsers disagree."""
     try:
         fields = json.loads(text, object_pairs_hook=_unique)
     except (TypeError, RecursionError) as error:
