@@ -114,9 +114,7 @@ def test_grant_survives_hung_server(
     zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(
-        PingTimer, "timed_out", lambda *_: False
-    )  # the ping timeout can be too slow to save a lease
+    monkeypatch.setattr(PingTimer, "timed_out", lambda *_: False)  # the ping timeout can be too slow to save a lease
     with Proxy(zkfence_ensemble.hosts) as mine:
         hosts = f"{mine.address},{zkfence_ensemble.hosts}"
         client = connect(hosts, session_timeout=8.0, randomize_hosts=False)

@@ -9,7 +9,7 @@ from itertools import count
 from types import FrameType
 from typing import Any
 
-from zkfence._core._attempt import Attempt, State
+from zkfence._core._attempt import Attempt, AttemptState
 from zkfence._core._downgrade import downgrade
 from zkfence._core._layout import Layout
 from zkfence._core._operations import Created, Node
@@ -55,8 +55,8 @@ def each_interrupted(begin: Callable[[], tuple[Attempt, Callable[[], object]]]) 
 def is_found(one: Attempt, node: str) -> bool:
     """Return whether the attempt records the node, or else makes `leave_all` search for it by GUID."""
     if one.path == node:
-        return (one.state, one.czxid, one.session_id) == (State.QUEUED, NEW, SessionView.session_id)
-    return one.state is State.CREATING or one.lost_creates
+        return (one.state, one.czxid, one.session_id) == (AttemptState.QUEUED, NEW, SessionView.session_id)
+    return one.state is AttemptState.CREATING or one.lost_creates
 
 
 def test_new_node_is_found_after_interrupt() -> None:

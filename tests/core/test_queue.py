@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from zkfence._core._attempt import Attempt, State
+from zkfence._core._attempt import Attempt, AttemptState
 from zkfence._core._cache import LockFacts, Namespace
 from zkfence._core._layout import Layout
 from zkfence._core._operations import Batch, Children, Deleted, Listing, Node, PastHolder, Seal, WaitChanged
@@ -21,7 +21,7 @@ SEAL = Seal("/zkfence", 0)
 def waiting(owner=8) -> Any:
     """Return the generator of contender 1, suspended while it waits for contender 0."""
     attempt = Attempt(
-        Layout("/zkfence"), "a", "guid", b"{}", state=State.QUEUED, epoch=1, path=path(1), czxid=6, session_id=7,
+        Layout("/zkfence"), "a", "guid", b"{}", state=AttemptState.QUEUED, epoch=1, path=path(1), czxid=6, session_id=7,
         connection=SessionView.connection,
     )  # fmt: skip
     facts = LockFacts(Namespace(SEAL, "id", 0), 1, older_epochs_empty=True)

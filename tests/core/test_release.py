@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from zkfence._core._attempt import Attempt, State
+from zkfence._core._attempt import Attempt, AttemptState
 from zkfence._core._layout import Layout
 from zkfence._core._operations import (
     Batch,
@@ -54,7 +54,7 @@ class SessionView:
 
 def attempt(number: int, *, watched: bool = True) -> Attempt:
     return Attempt(
-        Layout("/zkfence"), "a", f"guid-{number}", b"{}", state=State.QUEUED, epoch=1, path=path(number),
+        Layout("/zkfence"), "a", f"guid-{number}", b"{}", state=AttemptState.QUEUED, epoch=1, path=path(number),
         czxid=number, session_id=7, connection=SessionView.connection if watched else None,
     )  # fmt: skip
 
@@ -78,7 +78,7 @@ def test_watched_nodes_are_deleted_in_one_batch() -> None:
     assert len(batch.operations) == 100
     with pytest.raises(StopIteration):
         steps.send(replies(*[None] * 50, *[NoNode()] * 50))
-    assert all(each.nothing_left for each in attempts)
+    assert all(each.is_cleaned_up for each in attempts)
 
 
 def test_unconfirmed_deletion_is_retried() -> None:
@@ -89,7 +89,7 @@ def test_unconfirmed_deletion_is_retried() -> None:
     assert steps.send(replies(ConnectionLost())) == Batch((Exists(path(1)),))
     with pytest.raises(StopIteration):
         steps.send(replies(NoNode()))
-    assert all(each.nothing_left for each in attempts)
+    assert all(each.is_cleaned_up for each in attempts)
 
 
 def test_unwatched_node_is_checked_before_deletion() -> None:
@@ -101,7 +101,7 @@ def test_unwatched_node_is_checked_before_deletion() -> None:
     assert steps.send(stats) == Batch((Delete(path(0)),))
     with pytest.raises(StopIteration):
         steps.send(replies(None))
-    assert all(each.nothing_left for each in attempts)
+    assert all(each.is_cleaned_up for each in attempts)
 
 
 def test_unconfirmed_creates_share_one_lookup() -> None:
@@ -120,7 +120,7 @@ def test_unconfirmed_creates_share_one_lookup() -> None:
     assert steps.send(replies(*nodes)) == Batch((Delete(path(0)), Delete(path(1))))
     with pytest.raises(StopIteration):
         steps.send(replies(None, None))
-    assert all(each.state is State.IDLE for each in attempts)
+    assert all(each.state is AttemptState.IDLE for each in attempts)
 
 
 def test_session_loss_aborts_release() -> None:

@@ -69,7 +69,7 @@ def test_throttled_heartbeats_do_not_flood_server(
 
 
 def test_release_succeeds_if_watermark_exceeds_quota(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_queue, "_CROWD", 0)
+    monkeypatch.setattr(_queue, "_SHORT_QUEUE", 0)
     with LocalEnsemble(config={"enforceQuota": "true"}) as ensemble, zkfence.connect(ensemble.hosts) as client:
         lock = FencedLock(client, "a")
         lock.acquire().release()

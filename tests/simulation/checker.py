@@ -27,7 +27,7 @@ from zkfence_receivers.words import CLAIMS, Action, Mark, MarkCorrupt, StaleToke
 from .zookeeper import Leader, Tree
 
 if TYPE_CHECKING:
-    from .store import Kept
+    from .store import Record
 
 
 class Violation(AssertionError):
@@ -268,14 +268,14 @@ class Checker:
         if len(set(ids)) < len(ids) or not self._sent.issuperset(ids):
             raise Violation("updates are neither doubled nor invented", f"{ids} in {resource}")
 
-    def restored(self, disk: Mapping[str, Kept]) -> None:
+    def restored(self, disk: Mapping[str, Record]) -> None:
         """Reset the expected state after the store was restored from a backup."""
         self._claimed.clear()
         self._written.clear()
         self._rolled_back = set(self._sent)
-        for resource, kept in disk.items():
-            self._claimed[resource] = 0 if kept.mark is None else kept.mark.token
-            self._rolled_back.difference_update((kept.data or b"").split())
+        for resource, record in disk.items():
+            self._claimed[resource] = 0 if record.mark is None else record.mark.token
+            self._rolled_back.difference_update((record.data or b"").split())
 
     def sending(self, entry: bytes) -> None:
         self._sent.add(entry)

@@ -199,7 +199,7 @@ class Client:
     def _handle_loss(self, attempt: Attempt, task: Task) -> None:
         """Handle the deletion of a holder's node. A new node at the same path belongs to another contender."""
         self.drop(task, [attempt])
-        attempt.gone()
+        attempt.clear_node()
         self.world.wake_holder(task)
 
     def _verify(self, held: Sequence[tuple[Attempt, Task]]) -> None:

@@ -166,7 +166,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "becomes a reader in two steps",
-        {_downgrade.downgrade: {"ask(change)": "ask(Delete(writer)); yield from ask(Multi(change.operations[-1:]))"}},
+        {
+            _downgrade.downgrade: {
+                "send_one(change)": "send_one(Delete(writer)); yield from send_one(Multi(change.operations[-1:]))"
+            }
+        },
     ),
     Mutant(
         "becomes a reader with another number",
@@ -182,7 +186,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "forgets a create without an answer",
-        {_release.leave: {"attempt.state is State.CREATING or attempt.lost_creates": "False"}},
+        {_release.leave: {"attempt.state is AttemptState.CREATING or attempt.lost_creates": "False"}},
     ),
     Mutant(
         "follows whoever has left the path, in an earlier namespace too",
@@ -380,11 +384,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "the mark is in memory only",
-        {Store._keep: {"Kept(mark, data)": "Kept(self._disk.get(resource, Kept()).mark, data)"}},
+        {Store._persist: {"Record(mark, data)": "Record(self._disk.get(resource, Record()).mark, data)"}},
     ),
     Mutant(
         "check and write are two steps",
-        {Store._arrive: {"self._carry_out(letter": "self._world.timeline.after(0.1, self._carry_out, letter"}},
+        {Store._arrive: {"self._apply(pending": "self._world.timeline.after(0.1, self._apply, pending"}},
     ),
     Mutant(
         "an op is recorded without its data",

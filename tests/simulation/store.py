@@ -21,7 +21,7 @@ class DiskFull(Exception):
     """The write failed and left the data unchanged."""
 
 
-class Kept(NamedTuple):
+class Record(NamedTuple):
     """The stored state of one resource."""
 
     mark: Mark | None = None
@@ -47,59 +47,59 @@ class PendingRequest:
 class Store:
     def __init__(self, world: World) -> None:
         self._world = world
-        self._disk: dict[str, Kept] = {}
+        self._disk: dict[str, Record] = {}
         self._marks: dict[str, Mark | None] = {}  # in-memory copy, reloaded on restart
-        self._history: list[tuple[str, Kept]] = []  # history of disk writes
+        self._history: list[tuple[str, Record]] = []  # history of disk writes
         self._floors: dict[str, Token] = {}  # survives restarts
         self.broken = 0  # number of upcoming writes that fail
 
     def data(self, resource: str) -> bytes | None:
-        return self._disk.get(resource, Kept()).data
+        return self._disk.get(resource, Record()).data
 
     def send(self, request: Request, task: Task) -> None:
         """Send a request. The task resumes with a `Reply`, an error, or ``None`` on timeout."""
         rng, profile, timeline = self._world.rng, self._world.profile, self._world.timeline
-        letter = PendingRequest(request, task)
+        pending = PendingRequest(request, task)
         for _ in range(1 + rng.happens(profile.duplicate_rate)):
             if not rng.happens(profile.drop_rate):
                 timeline.after(
                     rng.up_to(profile.store_latency) * (30 if rng.happens(profile.drop_rate) else 1),
                     self._arrive,
-                    letter,
+                    pending,
                 )
-        timeline.after(RESPONSE_TIMEOUT, letter.reply, None)
+        timeline.after(RESPONSE_TIMEOUT, pending.reply, None)
 
-    def _arrive(self, letter: PendingRequest) -> None:
-        request = letter.request
-        kept = self._disk.get(request.resource, Kept())
+    def _arrive(self, pending: PendingRequest) -> None:
+        request = pending.request
+        record = self._disk.get(request.resource, Record())
         # With retirement, the data is in the user's own tables and outlives the marks.
-        data_present = kept.data is not None and not self._world.profile.retires
+        data_present = record.data is not None and not self._world.profile.retires
         floor = floor_of(self._floors, request.stamp.lock)
         try:
             decision = request.judge(self._marks.get(request.resource), data_present=data_present, floor=floor)
         except (Refused, MarkCorrupt) as error:
-            self._reply(letter, error)
+            self._reply(pending, error)
             return
-        self._carry_out(letter, decision)
+        self._apply(pending, decision)
 
-    def _carry_out(self, letter: PendingRequest, decision: Decision) -> None:
+    def _apply(self, pending: PendingRequest, decision: Decision) -> None:
         """Apply the decision, atomically with the check that produced it."""
-        request = letter.request
-        before = self._disk.get(request.resource, Kept())
+        request = pending.request
+        before = self._disk.get(request.resource, Record())
         result: object = Reply(data=before.data)
         if decision.verdict is not Verdict.DUPLICATE:
             if self.broken and request.action in (Action.WRITE, Action.CHANGE):
                 self.broken -= 1
                 result = DiskFull()
                 mark = self._without_op(before.mark, decision.mark)
-                self._keep(request.resource, mark, before.data)
+                self._persist(request.resource, mark, before.data)
             else:
                 data = self._changed(request, before.data)
-                self._keep(request.resource, decision.mark, data)
+                self._persist(request.resource, decision.mark, data)
                 self._world.checker.accepted(request, data)
-                self._world.trigger(request.action.value, letter.task)
+                self._world.trigger(request.action.value, pending.task)
         self.check(request.resource)
-        self._reply(letter, result)
+        self._reply(pending, result)
 
     def _changed(self, request: Request, data: bytes | None) -> bytes | None:
         """Return the data after the request. ``CHANGE`` models a native store operation and appends the payload."""
@@ -113,9 +113,9 @@ class Store:
             return before
         return Mark(after.token, before.written, after.lock, after.holder)
 
-    def _keep(self, resource: str, mark: Mark | None, data: bytes | None) -> None:
+    def _persist(self, resource: str, mark: Mark | None, data: bytes | None) -> None:
         self._marks[resource] = mark
-        self._disk[resource] = Kept(mark, data)
+        self._disk[resource] = Record(mark, data)
         self._history.append((resource, self._disk[resource]))
 
     def raise_floor(self, prefix: str, floor: Token) -> None:
@@ -128,7 +128,7 @@ class Store:
             if mark is not None and mark.lock.startswith(prefix) and mark.token < floor:
                 if self._world.trace is not None:
                     self._world.log(f"the store retires the mark of {resource}, below {floor.dotted}")
-                self._keep(resource, None, self.data(resource))
+                self._persist(resource, None, self.data(resource))
                 self._world.checker.retired(resource, mark)
                 return True
         return False
@@ -138,7 +138,7 @@ class Store:
 
     def restart(self) -> None:
         """Reload the marks from disk. In-flight requests are still delivered."""
-        self._marks = {resource: kept.mark for resource, kept in self._disk.items()}
+        self._marks = {resource: record.mark for resource, record in self._disk.items()}
         for resource in self._disk:
             self.check(resource)
 
@@ -151,12 +151,12 @@ class Store:
             self.restart()
 
     def check_end(self) -> None:
-        for resource, kept in self._disk.items():
-            self._world.checker.check_data(resource, kept.data)
+        for resource, record in self._disk.items():
+            self._world.checker.check_data(resource, record.data)
 
-    def _reply(self, letter: PendingRequest, result: object) -> None:
+    def _reply(self, pending: PendingRequest, result: object) -> None:
         world = self._world
         if world.trace is not None:
-            world.log(f"the store, to {letter.task.name}: {StoreRequest(letter.request)}: {result}")
+            world.log(f"the store, to {pending.task.name}: {StoreRequest(pending.request)}: {result}")
         if not world.rng.happens(world.profile.drop_rate):
-            world.timeline.after(world.rng.up_to(world.profile.store_latency), letter.reply, result)
+            world.timeline.after(world.rng.up_to(world.profile.store_latency), pending.reply, result)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from zkfence._core import _operations as core
-from zkfence._core._acquire import Acquisition, Procedure
+from zkfence._core._acquire import Acquirer, Acquisition
 from zkfence._core._attempt import Attempt
 from zkfence._core._downgrade import downgrade
 from zkfence._core._epochs import find_namespace
@@ -42,7 +42,7 @@ class Worker:
         self._client = task.client
         self._kind = kind
         self._lock_name = lock_name
-        self.procedure: Procedure | None = None
+        self.procedure: Acquirer | None = None
         task.steps = self.work()
 
     def work(self) -> Steps:
@@ -76,7 +76,7 @@ class Worker:
             if namespace.shared is None:
                 yield from share_epoch(LAYOUT, LAYOUT.lock("other"), namespace)
 
-    def _begin(self) -> Procedure:
+    def _begin(self) -> Acquirer:
         world, client, kind = self._world, self._client, self._kind
         guid = world.fresh_id()
         if world.profile.names:
@@ -120,7 +120,7 @@ class Worker:
         return None
 
     def _leave(self, attempts: Sequence[Attempt]) -> Steps:
-        attempts = [each for each in attempts if not each.nothing_left]
+        attempts = [each for each in attempts if not each.is_cleaned_up]
         if self._world.rng.happens(0.3):
             with suppress(core.SessionLost):
                 yield from leave_all(attempts, self._client)

@@ -191,9 +191,9 @@ def seeded(seed: int, *, is_traced: bool = False) -> World:
 
 @contextmanager
 def _crowd(size: int) -> Iterator[None]:
-    before = _queue._CROWD
-    _queue._CROWD = size  # type: ignore[misc]
+    before = _queue._SHORT_QUEUE
+    _queue._SHORT_QUEUE = size  # type: ignore[misc]
     try:
         yield
     finally:
-        _queue._CROWD = before  # type: ignore[misc]
+        _queue._SHORT_QUEUE = before  # type: ignore[misc]

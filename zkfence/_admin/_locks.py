@@ -16,11 +16,11 @@ from zkfence_receivers.words import Stamp, Token, check_name
 from .._config._settings import namespace_of
 from .._contender import Contender
 from .._core._contenders import is_stamp_current, list_contenders, list_holders, slots_of
-from .._core._eviction import evict, holding_name
+from .._core._eviction import evict, resolve_slot_name
 from .._core._layout import Layout
-from .._core._lock_nodes import LockNodes, Place, read_lock_nodes
-from .._core._repair import list_lock_nodes, survey
-from .._core._tidy import Dates, leave_date, remove_idle
+from .._core._lock_nodes import LockNodes, QueueEntry, read_lock_nodes
+from .._core._repair import list_lock_nodes, read_namespace
+from .._core._tidy import ZxidTimes, record_timestamp, remove_idle
 from .._errors import LockError, RepairRefused
 from .._locks._lock import run_steps
 from .._session._session import Session
@@ -57,11 +57,11 @@ def overview(
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     names = denied = 0
-    queues: dict[str, Sequence[Place]] = {}
+    queues: dict[str, Sequence[QueueEntry]] = {}
     for name, lock in _read_locks(session, layout, pattern, on_progress):
         names += 1
         denied += isinstance(lock, LockError)
-        if isinstance(lock, LockNodes) and (queue := lock.line):
+        if isinstance(lock, LockNodes) and (queue := lock.entries):
             queues[name] = queue
     slots = {path for name, queue in queues.items() for path in slots_of(layout, name, queue)}
     queues = {name: queue for name, queue in queues.items() if layout.lock(name) not in slots}
@@ -123,7 +123,7 @@ def is_current(client: KazooClient, stamp: Stamp, *, namespace: str | None = Non
 
 def _name_in_use(session: Session, layout: Layout, lock_name: str) -> str:
     check_name(lock_name, "lock")
-    return run_steps(session, holding_name, layout, lock_name)
+    return run_steps(session, resolve_slot_name, layout, lock_name)
 
 
 def holder_with(queue: Sequence[Contender], lock_name: str, expect: Token) -> Contender:
@@ -180,7 +180,7 @@ def find_idle(
     `NotConnected` or `NamespaceDamaged`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
-    dates = Dates(time() - idle)
+    dates = ZxidTimes(time() - idle)
     names = 0
     free: list[str] = []
     last_used = array("q")  # one zxid per free lock; a list of pairs would double the memory
@@ -211,7 +211,7 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
     """
     session, layout = _session_of(client), Layout(found.namespace)
     if found.oldest_undated is not None:
-        run_steps(session, leave_date, layout.lock(found.oldest_undated))
+        run_steps(session, record_timestamp, layout.lock(found.oldest_undated))
     removed = 0
     refused: dict[str, LockError] = {}
     try:
@@ -233,7 +233,7 @@ def _read_locks(
     session: Session, layout: Layout, pattern: str, on_progress: Progress
 ) -> Iterator[tuple[str, LockNodes | Exception]]:
     """Yield the locks whose names match the pattern. Only one batch of them is in memory at a time."""
-    if run_steps(session, survey, layout) is None:
+    if run_steps(session, read_namespace, layout) is None:
         return
     nodes = [node for node in run_steps(session, list_lock_nodes, layout) if fnmatchcase(name_of(node), pattern)]
     for batch in in_batches(nodes, on_progress):

@@ -23,16 +23,16 @@ from .._core._layout import Layout, dump
 from .._core._operations import BATCH, Get, NoNode, SessionLost, Steps, read, unwrap
 from .._core._pipeline import pipeline
 from .._core._repair import (
-    Fate,
-    Finding,
-    Situation,
+    NamespaceState,
+    RetireResult,
+    RetireStatus,
+    ephemeral_only,
     list_lock_nodes,
     objections,
-    only_contend,
+    plan_raise,
     raise_floor,
-    raised,
+    read_namespace,
     retire,
-    survey,
 )
 from .._errors import LockError, NotConnected, RepairRefused
 from .._locks._lock_base import fresh_id
@@ -93,7 +93,7 @@ class Repair:
 
 def read_namespace_id(client: KazooClient, namespace: str) -> str | None:
     """Return the namespace's id, or ``None`` if the namespace does not exist."""
-    found = _run(_session_of(client, None), lambda: survey(Layout(namespace)))
+    found = _run(_session_of(client, None), lambda: read_namespace(Layout(namespace)))
     return None if found is None else found.identity.id
 
 
@@ -107,10 +107,10 @@ def plan(
 ) -> Repair:
     """Return what `repair` would do, without changing anything. Objections are returned instead of raised."""
     layout, session = Layout(namespace), _session_of(client, namespace_id)
-    before = _run(session, lambda: survey(layout))
-    after = raised(layout, before, above.epoch, namespace_id)
+    before = _run(session, lambda: read_namespace(layout))
+    after = plan_raise(layout, before, above.epoch, namespace_id)
     locks = _run(session, lambda: list_lock_nodes(layout)) if before is not None else ()
-    due, remaining = _retire_all(session, layout, locks, after.identity.floor, on_progress, look_only=True)
+    due, remaining = _retire_all(session, layout, locks, after.identity.floor, on_progress, dry_run=True)
     return _report(above, layout, before, after, len(locks), due, [*remaining.values()], objections(before, after))
 
 
@@ -135,7 +135,7 @@ def repair(
     epoch, `NamespaceDamaged`, `AccessDenied` or `NotConnected`.
     """
     layout, session = Layout(namespace), _session_of(client, namespace_id)
-    before = _run(session, lambda: survey(layout))
+    before = _run(session, lambda: read_namespace(layout))
     after = _run(
         session, lambda: raise_floor(layout, above.epoch, namespace_id, force=force), session.inherited_acl(layout)
     )
@@ -152,13 +152,13 @@ def repair(
     for index, each in enumerate(busy):
         on_waiting(each)
         left = deadline - session.now()
-        found: Finding | Remaining = each
+        found: RetireResult | Remaining = each
         if left > 0:
             share = max(_MIN_WAIT, left / (len(busy) - index))
             found = _retire_as_holder(session, layout, each, floor, session.now() + share)
         if isinstance(found, Remaining):
             held[encode_component(each.lock_name)] = found
-        elif found.fate is Fate.RETIRED:
+        elif found.status is RetireStatus.RETIRED:
             retired += 1
     # With many busy locks each gets only a short wait, and most are released while the others are waited for.
     released, obstructed = _retire_all(session, layout, list(held), floor)
@@ -193,8 +193,8 @@ def _session_of(client: KazooClient, namespace_id: str | None) -> Session:
 def _report(
     above: Token,
     layout: Layout,
-    before: Situation | None,
-    after: Situation,
+    before: NamespaceState | None,
+    after: NamespaceState,
     locks: int,
     retired: int,
     remaining: Sequence[Remaining],
@@ -231,28 +231,28 @@ def _retire_all(
     floor: int,
     on_progress: Progress = no_progress,
     *,
-    look_only: bool = False,
+    dry_run: bool = False,
 ) -> tuple[int, dict[str, Remaining]]:
     """Return how many locks were retired, or could be, and the remaining ones by node name."""
     count = 0
     remaining = {}
     for batch in in_batches(nodes, on_progress):
-        findings = _retire(session, [f"{layout.locks}/{node}" for node in batch], floor, look_only=look_only)
+        findings = _retire(session, [f"{layout.locks}/{node}" for node in batch], floor, dry_run=dry_run)
         for node, found in zip(batch, findings, strict=True):
             if isinstance(found, Remaining):
                 remaining[node] = found
-            elif found.fate is not Fate.ABOVE:
+            elif found.status is not RetireStatus.ABOVE:
                 count += 1
     return count, remaining
 
 
 def _retire(
-    session: Session, locks: Sequence[str], floor: int, *, look_only: bool = False
-) -> list[Finding | Remaining]:
+    session: Session, locks: Sequence[str], floor: int, *, dry_run: bool = False
+) -> list[RetireResult | Remaining]:
     """Retire the given locks. An error in one lock is returned as `Remaining` and does not affect the others."""
 
-    def steps(lock: str) -> Steps[Finding | Remaining]:
-        return (yield from _explain(lock, (yield from retire(lock, floor, look_only=look_only))))
+    def steps(lock: str) -> Steps[RetireResult | Remaining]:
+        return (yield from _explain(lock, (yield from retire(lock, floor, dry_run=dry_run))))
 
     results = _run(session, lambda: pipeline([steps(lock) for lock in locks]))
     return [
@@ -263,7 +263,7 @@ def _retire(
 
 def _retire_as_holder(
     session: Session, layout: Layout, busy: Remaining, floor: int, deadline: float
-) -> Finding | Remaining:
+) -> RetireResult | Remaining:
     """Acquire the lock and retire it while holding it. Return ``busy`` if the deadline passes first."""
     guid = fresh_id()
     # An operator's default_acl may not include the workers, which must be able to read this node.
@@ -272,12 +272,12 @@ def _retire_as_holder(
     info = {"host": "", "pid": 0, "info": "zkfence repair", "since": round(time.time(), 3)}
     attempt = Attempt(layout, busy.lock_name, guid, dump(guid=guid, **info), reserve=session.reserve)
     lock = attempt.lock_path
-    found: Finding | Remaining | None = busy
+    found: RetireResult | Remaining | None = busy
     try:
         try:
             with Driver(session, deadline, acl) as driver:
                 acquisition = Acquisition(attempt, session, fresh_id=fresh_id)
-                granted = driver.run(with_acl(acl, only_contend(acquisition.run())))
+                granted = driver.run(with_acl(acl, ephemeral_only(acquisition.run())))
                 found = driver.run(retire(lock, floor, attempt)) if granted else None
         except NotConnected:
             raise
@@ -294,8 +294,8 @@ def _retire_as_holder(
     return found if isinstance(found, Remaining) else _run(session, partial(_explain, lock, found))
 
 
-def _explain(lock: str, finding: Finding) -> Steps[Finding | Remaining]:
-    if finding.fate is not Fate.BUSY:
+def _explain(lock: str, finding: RetireResult) -> Steps[RetireResult | Remaining]:
+    if finding.status is not RetireStatus.BUSY:
         return finding
     (node,) = yield from read(Get(finding.obstacle))
     why = "it was in use a moment ago" if isinstance(node, NoNode) else _describe_contender(unwrap(node).data)

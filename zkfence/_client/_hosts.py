@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
-from .._core._layout import UNUSABLE
+from .._core._layout import ILLEGAL_PATH_CHARS
 
 _EXPECTED_FORMAT: Final = "expected host:port,host:port/chroot, with IPv6 addresses in brackets"
 
@@ -44,7 +44,7 @@ def _find_problem(servers: Sequence[str], chroot: str) -> str:
             return f"{server!r} {problem}"
     if any(part in (".", "..") for part in chroot.split("/")):
         return "the chroot must not contain '.' or '..'"
-    return "the chroot contains characters that ZooKeeper does not allow" if UNUSABLE.search(chroot) else ""
+    return "the chroot contains characters that ZooKeeper does not allow" if ILLEGAL_PATH_CHARS.search(chroot) else ""
 
 
 def _server_problem(server: str) -> str:

@@ -34,11 +34,11 @@ from ._operations import (
     unwrap,
 )
 from ._queue import Granted, Queue, StartOver, WouldBlock, grant, is_proved
-from ._release import delete_surely, find_own_node, guid_of
+from ._release import ensure_deleted, find_own_node, guid_of
 from ._shared_epoch import opening
 
 
-class Procedure(Protocol):
+class Acquirer(Protocol):
     """The common interface of lock and semaphore acquisitions."""
 
     @property
@@ -85,7 +85,7 @@ class Acquisition:
             except SessionLost:
                 self._attempt.session_lost()
             except StartOver:
-                self._attempt.gone()
+                self._attempt.clear_node()
             except WouldBlock:
                 return None
             self._session.cache.forget_lock(self._attempt.lock_path)
@@ -110,8 +110,8 @@ class Acquisition:
                 attempt, session, self._fresh_id, closed=facts.epoch, missing=not attempt.path
             )
             if attempt.path and attempt.epoch != facts.epoch:  # another client rolled the lock: delete the stale node
-                yield from delete_surely(attempt.path, attempt.czxid)
-                attempt.gone()
+                yield from ensure_deleted(attempt.path, attempt.czxid)
+                attempt.clear_node()
         if facts.is_sealed(session):
             facts = session.cache.add_lock(attempt.lock_path, facts)
         else:  # the node may belong to an earlier namespace, so skip the cache and make the queue read the node again
@@ -151,7 +151,7 @@ class Acquisition:
             replies = yield from send(create, *reads)
             outcome, snapshot = replies.results[:2]
             if isinstance(outcome, NoNode):
-                attempt.gone()
+                attempt.clear_node()
                 return None
             if isinstance(outcome, NodeExists):
                 outcome, snapshot = (yield from self._after_node_exists(epoch, counter)), None
@@ -160,7 +160,7 @@ class Acquisition:
                     tries += 1
                     continue
             elif isinstance(outcome, Throttled):
-                attempt.gone()
+                attempt.clear_node()
                 continue
             elif isinstance(outcome, ConnectionLost):
                 attempt.lost_creates = True

@@ -13,7 +13,7 @@ from ._layout import DIGITS, Layout, counter_path
 from ._operations import Created, SessionView
 
 
-class State(Enum):
+class AttemptState(Enum):
     """The state of an attempt's node in ZooKeeper."""
 
     IDLE = auto()  # no node exists
@@ -38,7 +38,7 @@ class Attempt:
     kind: Kind = EXCLUSIVE
     reserve: Callable[[Attempt, int], None] | None = None  # reserves quota for a path length, or raises
     lock_path: str = ""
-    state: State = State.IDLE
+    state: AttemptState = AttemptState.IDLE
     epoch: int = 0  # the epoch of the counter path in which a node may exist
     path: str = ""
     czxid: int = 0  # the creation id, which distinguishes this node from one at the same path in a recreated namespace
@@ -63,8 +63,8 @@ class Attempt:
         return counter_path(self.lock_path, self.epoch)
 
     @property
-    def nothing_left(self) -> bool:
-        return self.state is State.IDLE and not (self.lost_creates or self.reserved or self.marker)
+    def is_cleaned_up(self) -> bool:
+        return self.state is AttemptState.IDLE and not (self.lost_creates or self.reserved or self.marker)
 
     def reserve_quota(self, epoch: int) -> None:
         if self.reserve is not None and not self.reserved:
@@ -73,7 +73,7 @@ class Attempt:
     def creating(self, epoch: int) -> None:
         self.epoch, self.path = epoch, ""
         self.reserve_quota(epoch)
-        self.state = State.CREATING
+        self.state = AttemptState.CREATING
 
     def owns_path(self, session: SessionView) -> bool:
         """Return whether ``path`` is known not to have been reused for another client's node."""
@@ -85,19 +85,19 @@ class Attempt:
         self.czxid, self.connection = created.stat.czxid, None
         self.session_id = session_id if session_id == owner else owner
         # set last, so that cleanup after an interrupt finds the node
-        self.state, self.path = State.QUEUED, created.path
+        self.state, self.path = AttemptState.QUEUED, created.path
 
     def granted(self) -> None:
         """Drop the fields that only an acquisition needs, since a client may hold thousands of grants."""
         self.data, self.reserve, self.may_write = b"", None, None
 
-    def gone(self) -> None:
+    def clear_node(self) -> None:
         """Record that the node no longer exists. A lost create may still be applied while the session is alive."""
-        self.state, self.path, self.watermark, self.facts = State.IDLE, "", None, None
+        self.state, self.path, self.watermark, self.facts = AttemptState.IDLE, "", None, None
         if self.quota is not None:
             self.quota.cancel(self)
 
     def session_lost(self) -> None:
         """Record that the session has expired, which deletes all of the attempt's nodes."""
-        self.gone()
+        self.clear_node()
         self.lost_creates, self.marker = False, ""

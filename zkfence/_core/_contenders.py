@@ -12,7 +12,7 @@ from zkfence_receivers.words import InvalidStamp, Mode, Stamp, Token
 from .._contender import Contender
 from ._kinds import EXCLUSIVE, READ, kind_of
 from ._layout import Layout, contender_name, counter_path, dump, fields_of, load_namespace_id, slot_name
-from ._lock_nodes import Place, read_lock_nodes
+from ._lock_nodes import QueueEntry, read_lock_nodes
 from ._operations import (
     Check,
     ConnectionLost,
@@ -39,7 +39,9 @@ def list_contenders(layout: Layout, lock_name: str) -> Steps[Sequence[Contender]
     return (yield from _read_contenders(layout, {lock_name: queue}))[lock_name]
 
 
-def list_holders(layout: Layout, queues: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
+def list_holders(
+    layout: Layout, queues: Mapping[str, Sequence[QueueEntry]]
+) -> Steps[Mapping[str, Sequence[Contender]]]:
     """Return the holders of each lock, given its queue. The nodes of waiters are not read."""
     return (yield from _read_contenders(layout, {name: _holders_in(queue) for name, queue in queues.items()}))
 
@@ -52,19 +54,19 @@ def find_holder(layout: Layout, lock_name: str) -> Steps[Contender | None]:
     return None
 
 
-def read_queue(lock_paths: Sequence[str]) -> Steps[Sequence[Place]]:
+def read_queue(lock_paths: Sequence[str]) -> Steps[Sequence[QueueEntry]]:
     """Return the queue entries of all the given locks."""
     found = yield from read_lock_nodes(lock_paths)
-    return [entry for lock in found.values() if not isinstance(lock, NoNode) for entry in unwrap(lock).line]
+    return [entry for lock in found.values() if not isinstance(lock, NoNode) for entry in unwrap(lock).entries]
 
 
-def slots_of(layout: Layout, lock_name: str, queue: Sequence[Place]) -> Sequence[str]:
+def slots_of(layout: Layout, lock_name: str, queue: Sequence[QueueEntry]) -> Sequence[str]:
     """Return the paths of a semaphore's slot locks, or an empty list for other lock types."""
     permits = max((kind_of(entry.prefix).permits for entry in queue), default=0)
     return [layout.lock(slot_name(lock_name, slot)) for slot in range(permits)]
 
 
-def _holders_in(queue: Sequence[Place]) -> Sequence[Place]:
+def _holders_in(queue: Sequence[QueueEntry]) -> Sequence[QueueEntry]:
     holds = _holder_flags(entry.prefix for entry in queue)
     return [entry for entry, _ in zip(queue, takewhile(bool, holds), strict=False)]
 
@@ -78,7 +80,9 @@ def _holder_flags(prefixes: Iterable[str]) -> Iterator[bool]:
         ahead[prefix] += 1
 
 
-def _read_contenders(layout: Layout, queues: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
+def _read_contenders(
+    layout: Layout, queues: Mapping[str, Sequence[QueueEntry]]
+) -> Steps[Mapping[str, Sequence[Contender]]]:
     """Read the nodes in each queue and return them as `Contender` objects, skipping deleted ones."""
     nodes = yield from _read_nodes([entry.path for queue in queues.values() for entry in queue])
     slots = [path for lock_name, queue in queues.items() for path in slots_of(layout, lock_name, queue)]
@@ -102,7 +106,7 @@ def _read_contenders(layout: Layout, queues: Mapping[str, Sequence[Place]]) -> S
 
 
 def _contender(
-    entry: Place, node: Node, in_slots: Mapping[str, tuple[Token, dict[str, Any]]], *, holds: bool
+    entry: QueueEntry, node: Node, in_slots: Mapping[str, tuple[Token, dict[str, Any]]], *, holds: bool
 ) -> Contender:
     kind = kind_of(entry.prefix)
     fields = fields_of(node.data)
@@ -134,7 +138,7 @@ def _read_nodes(paths: Sequence[str]) -> Steps[Mapping[str, Node]]:
     return {path: unwrap(node) for path, node in zip(paths, nodes, strict=True) if not isinstance(node, NoNode)}
 
 
-def write_down(held: Sequence[tuple[str, int, float]]) -> Steps[None]:
+def store_held_since(held: Sequence[tuple[str, int, float]]) -> Steps[None]:
     """Store the grant time in the nodes of up to 100 holders, given as ``(path, czxid, Unix time)``.
 
     Deleted nodes and rejected writes are skipped. Each write wakes the waiters that watch the node.
@@ -163,7 +167,7 @@ def _text(fields: dict[str, Any], name: str) -> str:
     return value if isinstance(value, str) else ""
 
 
-def is_surely_held(path: str, czxid: int, session_id: int, session: SessionView) -> Steps[bool]:
+def verify_held(path: str, czxid: int, session_id: int, session: SessionView) -> Steps[bool]:
     """Return whether a grant's node existed at some point during this call, which rules out a higher token until then.
 
     Return ``False`` if that is uncertain. The request is not retried.

@@ -22,8 +22,8 @@ from ._operations import (
     SessionView,
     SetData,
     Steps,
-    ask,
     read,
+    send_one,
     unwrap,
 )
 from ._release import guid_of
@@ -48,7 +48,7 @@ def downgrade(attempt: Attempt, session: SessionView) -> Steps[None]:
     had_lost_creates, attempt.lost_creates = attempt.lost_creates, True
     while True:
         try:
-            yield from ask(change)
+            yield from send_one(change)
         except ConnectionLost:
             continue  # safe to retry: the transaction cannot be applied twice
         except NoNode:

@@ -32,9 +32,9 @@ from ._operations import (
     SessionView,
     SetData,
     Steps,
-    ask,
     read,
     send,
+    send_one,
     unwrap,
 )
 from ._shared_epoch import may_share, reserve_name, share_epoch
@@ -150,7 +150,7 @@ class _EpochLookup:
             reads.append(Get(counter_path(self._lock, self._closed)))
         epoch_node, lock_node, *proof = yield from read(*reads)
         if attempt.path and (isinstance(proof[0], NoNode) or unwrap(proof[0]).stat.czxid != attempt.czxid):
-            attempt.gone()
+            attempt.clear_node()
             self._closed = None  # without the attempt's node, there is no proof that the path is closed
         is_recreated = not attempt.path and proof and not isinstance(proof[0], NoNode)
         return epoch_node, lock_node, None if is_recreated else self._closed
@@ -229,12 +229,12 @@ class _EpochLookup:
             if attempt.temporary and not attempt.path:
                 yield from open_as_first(attempt, self._session, epoch, changes)
                 return
-            yield from ask(Multi((*changes, Create(counter_path(self._lock, epoch), container=attempt.temporary))))
+            yield from send_one(Multi((*changes, Create(counter_path(self._lock, epoch), container=attempt.temporary))))
         except _CONFLICTS:
             self._session.epoch_versions.pop(self._layout.epoch, None)
             raise
         if attempt.path:
-            attempt.gone()
+            attempt.clear_node()
 
     def _back_off(self) -> Steps[None]:
         yield Backoff(_BACKOFF_OFFSET + self._tries)
@@ -322,6 +322,6 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
             raise NamespaceDamaged(layout.epoch, "the namespace exists, but its epoch node is missing")
         head = SetData(layout.namespace, identity, node.stat.version)  # an empty node created by an administrator
     try:
-        yield from ask(Multi((head, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))
+        yield from send_one(Multi((head, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))
     except (NodeExists, NoNode, BadVersion, NotEmpty, ConnectionLost):
         yield Backoff(0)

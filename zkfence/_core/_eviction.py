@@ -7,7 +7,7 @@ from zkfence_receivers.words import Token
 from ._contenders import list_holders, read_queue, slots_of
 from ._kinds import kind_of
 from ._layout import Layout
-from ._operations import Backoff, ConnectionLost, Delete, Multi, NoNode, Steps, ask
+from ._operations import Backoff, ConnectionLost, Delete, Multi, NoNode, Steps, send_one
 
 
 def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
@@ -26,7 +26,7 @@ def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
         in_slots = yield from read_queue(slots_of(layout, lock_name, queue))
         to_delete += [entry.path for entry in in_slots if entry.token == token]
         try:
-            yield from ask(Multi(tuple(Delete(path) for path in to_delete)))
+            yield from send_one(Multi(tuple(Delete(path) for path in to_delete)))
         except ConnectionLost:
             continue  # the next read shows whether it was applied
         except NoNode:  # the holder is releasing the lock concurrently
@@ -34,7 +34,7 @@ def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
             tries += 1
 
 
-def holding_name(layout: Layout, lock_name: str) -> Steps[str]:
+def resolve_slot_name(layout: Layout, lock_name: str) -> Steps[str]:
     """Return the semaphore's name if ``lock_name`` is one of its slots, as shown in messages, or else ``lock_name``."""
     semaphore, separator, slot = lock_name.rpartition("#")
     if separator and semaphore and slot.isascii() and slot.isdecimal():

@@ -51,5 +51,5 @@ def open_as_first(
     elif isinstance(failure, ConnectionLost | None) and (found := (yield from find_own_node(attempt, session))):
         attempt.queued(found, session.session_id)
     else:
-        attempt.gone()
+        attempt.clear_node()
         raise failure or NoNode()

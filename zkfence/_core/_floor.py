@@ -26,8 +26,8 @@ from ._operations import (
     NotEmpty,
     Steps,
     Sync,
-    ask,
     read,
+    send_one,
     unwrap,
 )
 
@@ -88,7 +88,7 @@ def _end_shared_epochs(layout: Layout) -> Steps[None]:
     while True:
         with suppress(ConnectionLost):
             with suppress(NoNode):  # a missing /locks is reported by the listing that follows
-                yield from ask(Multi((Create(dummy), Delete(dummy))))
+                yield from send_one(Multi((Create(dummy), Delete(dummy))))
             return
 
 
@@ -109,7 +109,7 @@ def _cancel_opening(lock: str, children: Sequence[str]) -> Steps[Sequence[str]]:
         while True:
             with suppress(ConnectionLost):
                 with suppress(NoNode, NotEmpty):
-                    yield from ask(Delete(f"{lock}/{marker}"))
+                    yield from send_one(Delete(f"{lock}/{marker}"))
                 break
     (listing,) = yield from read(Children(lock))
     return _children(listing)

@@ -21,7 +21,7 @@ MAX_CONTENDER_BYTES: Final = 1024
 MAX_PERMITS: Final = 1000
 _CONTENDER: Final = re.compile(r"([xr]-|s(?:[1-9][0-9]{0,2}|1000)-)([0-9]{10}|-[0-9]{9,10})", re.ASCII)
 _EPOCH: Final = re.compile(r"[1-9][0-9]{0,9}", re.ASCII)
-UNUSABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\U0010ffff]")  # rejected by ZooKeeper
+ILLEGAL_PATH_CHARS: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\U0010ffff]")  # rejected by ZooKeeper
 DIGITS: Final = 10  # the width of a sequence number in a node name
 
 
@@ -71,7 +71,7 @@ class Layout:
         parts = self.namespace.split("/")
         if parts[0] or len(parts) < 2 or any(part in ("", ".", "..") for part in parts[1:]):
             raise InvalidName(f"namespace must be an absolute path such as '/zkfence', got {self.namespace!r}")
-        if UNUSABLE.search(self.namespace):
+        if ILLEGAL_PATH_CHARS.search(self.namespace):
             raise InvalidName(f"namespace {self.namespace!r} contains characters that ZooKeeper does not allow")
 
     @property

@@ -11,7 +11,7 @@ from ._layout import CEILING, contenders_in, counter_path, epochs_in
 from ._operations import Children, Listing, NoNode, Stat, Steps, read_many
 
 
-class Place(NamedTuple):
+class QueueEntry(NamedTuple):
     """A contender's entry in a lock's queue."""
 
     token: Token
@@ -27,10 +27,10 @@ class LockNodes(NamedTuple):
     counters: dict[int, Listing]  # keyed by epoch, oldest first
 
     @property
-    def line(self) -> Sequence[Place]:
+    def entries(self) -> Sequence[QueueEntry]:
         """The contenders of all epochs in order, except those with a closing number, which are about to requeue."""
         return [
-            Place(Token.of(epoch, each.number), each.prefix, f"{counter_path(self.path, epoch)}/{each.name}")
+            QueueEntry(Token.of(epoch, each.number), each.prefix, f"{counter_path(self.path, epoch)}/{each.name}")
             for epoch, listing in self.counters.items()
             for each in sorted(contenders_in(listing.names))
             if 0 <= each.number < CEILING

@@ -246,7 +246,7 @@ class Backoff(NamedTuple):
 
 Effect = Batch | WaitConnected | WaitChanged | Backoff
 
-MOMENT: Final = 0.05  # seconds after which a grant's node gets a watch
+WATCH_DELAY: Final = 0.05  # seconds after which a grant's node gets a watch
 BATCH: Final = 100  # requests per batch; kazoo's queue stalls at about 270 while disconnected
 
 T = TypeVar("T")
@@ -275,7 +275,7 @@ def unwrap(result: object) -> Any:
     return result
 
 
-def ask(operation: Operation, leaving: PastHolder | None = None) -> Steps[Any]:
+def send_one(operation: Operation, leaving: PastHolder | None = None) -> Steps[Any]:
     """Send a single operation and return its result, or raise its failure."""
     replies = yield from send(operation, leaving=leaving)
     return unwrap(replies.results[0])

@@ -79,7 +79,7 @@ from ._ordering import ContenderOrder
 from ._release import guid_of
 
 _MIN_LEASE_DIVISOR: Final = 3  # a grant starts with at least a third of the session timeout remaining
-_CROWD: Final = 16  # up to this queue length, a listing is cheaper than the reads that avoid it
+_SHORT_QUEUE: Final = 16  # up to this queue length, a listing is cheaper than the reads that avoid it
 
 
 class Granted(NamedTuple):
@@ -202,7 +202,7 @@ class Queue:
         self._older = () if facts.older_epochs_empty else (yield from self._read_older_epochs())
         lists = (
             not attempt.kind.is_exclusive
-            or self._length <= _CROWD
+            or self._length <= _SHORT_QUEUE
             or not facts.older_epochs_empty
             or self._predecessor is Predecessor.UNKNOWN
         )
@@ -299,7 +299,7 @@ class Queue:
         if (yield from self._watch(blockers)):
             second = blockers.second if self._watched[nearest].hands_off else ""
             # If the second contender has already left, a short queue is listed again to enable the handoff.
-            is_outdated = second and second not in self._watched and self._length <= _CROWD
+            is_outdated = second and second not in self._watched and self._length <= _SHORT_QUEUE
             wakeup = Wakeup.RECHECK if is_outdated else (yield from self._wait_for(blockers, second))
         self._predecessor = Predecessor.PRESUMED if nearest in self._watched else Predecessor.DEPARTED
         return wakeup
@@ -361,7 +361,7 @@ class Queue:
     def _grant(self) -> Steps[Granted]:
         yield from self._prove()
         granted = grant(self._attempt, self._session, self._facts, self._number)
-        if self._attempt.kind.is_exclusive and self._length > _CROWD:
+        if self._attempt.kind.is_exclusive and self._length > _SHORT_QUEUE:
             self._attempt.watermark = self._number
         return granted
 

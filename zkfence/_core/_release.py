@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence, Set
 from contextlib import suppress
 
 from .._errors import AccessDenied, LockError
-from ._attempt import Attempt, State
+from ._attempt import Attempt, AttemptState
 from ._layout import contenders_in, dump_watermark, fields_of
 from ._operations import (
     BATCH,
@@ -27,10 +27,10 @@ from ._operations import (
     Steps,
     Sync,
     Throttled,
-    ask,
     read,
     read_many,
     send,
+    send_one,
     unwrap,
 )
 
@@ -49,7 +49,7 @@ def find_own_node(attempt: Attempt, session: SessionView) -> Steps[Created | Non
     """Return the node that a create with a lost response produced, if any. Of duplicates, only the lowest is kept."""
     found = yield from find_own_nodes(attempt, session)
     for duplicate in found[1:]:
-        yield from delete_surely(duplicate.path, duplicate.stat.czxid)
+        yield from ensure_deleted(duplicate.path, duplicate.stat.czxid)
     return found[0] if found else None
 
 
@@ -85,7 +85,7 @@ def guid_of(data: bytes) -> str | None:
     return guid if isinstance(guid, str) else None
 
 
-def delete_surely(
+def ensure_deleted(
     path: str, czxid: int, *, is_own: bool = False, along: SetData | None = None, leaving: PastHolder | None = None
 ) -> Steps[None]:
     """Delete the node with this creation id, retrying until confirmed. Raises `SessionLost`, which also deletes it.
@@ -102,7 +102,7 @@ def delete_surely(
             if _is_gone(stat, czxid):
                 return
         try:
-            yield from ask(_deletion(path, along), leaving if is_own else None)
+            yield from send_one(_deletion(path, along), leaving if is_own else None)
         except Throttled:
             continue
         except ConnectionLost:
@@ -129,20 +129,22 @@ def remove_marker(attempt: Attempt) -> Steps[None]:
     while attempt.marker:
         with suppress(ConnectionLost):
             with suppress(NoNode):
-                yield from ask(Delete(attempt.marker))
+                yield from send_one(Delete(attempt.marker))
             attempt.marker = ""
 
 
 def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
     """Delete all of the attempt's nodes. Raises `SessionLost` if the session expires first, which also deletes them."""
     yield from remove_marker(attempt)
-    if attempt.state is State.QUEUED and attempt.session_id == session.session_id:
+    if attempt.state is AttemptState.QUEUED and attempt.session_id == session.session_id:
         is_own = attempt.owns_path(session)
         leaving = _past_holder(attempt) if is_own and session.is_awaited(attempt.path) else None
-        yield from delete_surely(attempt.path, attempt.czxid, is_own=is_own, along=_watermark(attempt), leaving=leaving)
-    if attempt.state is State.CREATING or attempt.lost_creates:
+        yield from ensure_deleted(
+            attempt.path, attempt.czxid, is_own=is_own, along=_watermark(attempt), leaving=leaving
+        )
+    if attempt.state is AttemptState.CREATING or attempt.lost_creates:
         for created in (yield from find_own_nodes(attempt, session)):
-            yield from delete_surely(created.path, created.stat.czxid)
+            yield from ensure_deleted(created.path, created.stat.czxid)
     _mark_deleted(attempt)
 
 
@@ -151,14 +153,14 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
 
     When many waiters are cancelled or time out together, deleting their nodes one by one would delay the queue.
     """
-    queued = [each for each in attempts if each.state is State.QUEUED and each.session_id == session.session_id]
+    queued = [each for each in attempts if each.state is AttemptState.QUEUED and each.session_id == session.session_id]
     unverified = [each for each in queued if not each.owns_path(session)]
     stats = yield from read_many([Exists(each.path) for each in unverified])
     gone = {id(each) for each, stat in zip(unverified, stats, strict=True) if _is_gone(stat, each.czxid)}
     to_delete = [(each, each.path) for each in queued if id(each) not in gone]
     unconfirmed: defaultdict[tuple[str, Set[str]], dict[str, Attempt]] = defaultdict(dict)
     for each in attempts:
-        if each.state is State.CREATING or each.lost_creates:
+        if each.state is AttemptState.CREATING or each.lost_creates:
             unconfirmed[each.counter, each.kind.family][each.guid] = each
     for (counter, prefixes), by_guid in unconfirmed.items():
         found = yield from _find_nodes(by_guid, counter, prefixes, session)
@@ -182,7 +184,7 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
 
 
 def _mark_deleted(attempt: Attempt) -> None:
-    attempt.gone()
+    attempt.clear_node()
     attempt.lost_creates = False
 
 

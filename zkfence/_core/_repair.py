@@ -51,10 +51,10 @@ from ._operations import (
     SetData,
     Steps,
     Sync,
-    ask,
     creates_persistent,
     read,
     send,
+    send_one,
     unwrap,
 )
 from ._queue import Granted
@@ -66,7 +66,7 @@ _SEMAPHORE: Final = "s"
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class NamespaceState:
     """A namespace's identity and the last epoch that it has issued."""
 
     identity: Identity
@@ -74,14 +74,14 @@ class Situation:
 
 
 class _Snapshot(NamedTuple):
-    situation: Situation
+    state: NamespaceState
     versions: tuple[int, int]  # the versions of the namespace node and of /epoch
 
 
-def survey(layout: Layout) -> Steps[Situation | None]:
+def read_namespace(layout: Layout) -> Steps[NamespaceState | None]:
     """Return the namespace's state, or ``None`` if it does not exist. Raises `NamespaceDamaged` or `SessionLost`."""
     snapshot = yield from _read_snapshot(layout)
-    return None if snapshot is None else snapshot.situation
+    return None if snapshot is None else snapshot.state
 
 
 def _read_snapshot(layout: Layout) -> Steps[_Snapshot | None]:
@@ -97,11 +97,13 @@ def _read_snapshot(layout: Layout) -> Steps[_Snapshot | None]:
             raise NamespaceDamaged(path, "the namespace exists, but this node is missing")
     root: Node = unwrap(namespace)
     epoch_node: Node = unwrap(epoch)
-    situation = Situation(load_identity(layout.namespace, root.data), load_epoch(layout.epoch, epoch_node.data))
-    return _Snapshot(situation, (root.stat.version, epoch_node.stat.version))
+    state = NamespaceState(load_identity(layout.namespace, root.data), load_epoch(layout.epoch, epoch_node.data))
+    return _Snapshot(state, (root.stat.version, epoch_node.stat.version))
 
 
-def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: str | None = None) -> Situation:
+def plan_raise(
+    layout: Layout, before: NamespaceState | None, epoch: int, namespace_id: str | None = None
+) -> NamespaceState:
     """Return the state in which the namespace's next tokens are above ``epoch``. Epochs never decrease.
 
     ``namespace_id`` is the new id, or ``None`` to keep the current one. Raises `EpochExhausted`, or `RepairRefused` if
@@ -115,13 +117,13 @@ def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: s
                 f"there is no namespace {layout.namespace}. If ZooKeeper was rebuilt, run `namespace adopt` with the "
                 "id from the store's error. Otherwise check the ensemble, chroot and namespace"
             )
-        after = Situation(Identity(namespace_id, epoch), epoch)
+        after = NamespaceState(Identity(namespace_id, epoch), epoch)
     else:
         identity = before.identity
         renamed = namespace_id not in (None, identity.id)
         floor = max(epoch, before.issued) if renamed or epoch > identity.floor else identity.floor
         former = tuple(dict.fromkeys((*identity.former, identity.id))) if renamed else identity.former
-        after = Situation(Identity(namespace_id or identity.id, floor, former), max(before.issued, floor))
+        after = NamespaceState(Identity(namespace_id or identity.id, floor, former), max(before.issued, floor))
     if epoch >= EPOCHS - 1:
         raise RepairRefused(
             "this token is in the last possible epoch, so it is forged and no higher epoch can be issued. Stop all "
@@ -132,7 +134,7 @@ def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: s
     return after
 
 
-def objections(before: Situation | None, after: Situation) -> list[str]:
+def objections(before: NamespaceState | None, after: NamespaceState) -> list[str]:
     """Return the reasons why this change is probably a mistake."""
     found = []
     if before is not None and after.identity.id != before.identity.id and after.identity.id in before.identity.former:
@@ -150,7 +152,7 @@ def objections(before: Situation | None, after: Situation) -> list[str]:
 
 def raise_floor(
     layout: Layout, epoch: int, namespace_id: str | None = None, *, force: bool = False
-) -> Steps[Situation]:
+) -> Steps[NamespaceState]:
     """Write the state that `plan_raise` computes. With a ``namespace_id``, a missing namespace is created.
 
     ``force`` overrides `objections`. Raises `RepairRefused`, `EpochExhausted`, `NamespaceDamaged` or `SessionLost`.
@@ -159,8 +161,8 @@ def raise_floor(
     leads = range(1)  # guesses of how far /epoch will have advanced when the transaction arrives
     while True:
         snapshot = yield from _read_snapshot(layout)
-        before = None if snapshot is None else snapshot.situation
-        after = raised(layout, before, epoch, namespace_id)
+        before = None if snapshot is None else snapshot.state
+        after = plan_raise(layout, before, epoch, namespace_id)
         if after == before:
             return after
         reasons = objections(before, after)
@@ -169,9 +171,9 @@ def raise_floor(
         if snapshot is None:
             yield from create_namespace(layout, after.identity.to_data(), after.issued)
             continue
-        identity, issued = snapshot.situation.identity, snapshot.situation.issued
+        identity, issued = snapshot.state.identity, snapshot.state.issued
         outcomes = {
-            lead: raised(layout, Situation(identity, issued + lead), epoch, namespace_id)
+            lead: plan_raise(layout, NamespaceState(identity, issued + lead), epoch, namespace_id)
             for lead in leads
             if issued + lead < EPOCHS - 1
         }
@@ -189,7 +191,7 @@ def raise_floor(
         tries += 1
 
 
-def _transaction(layout: Layout, snapshot: _Snapshot, lead: int, after: Situation) -> Multi:
+def _transaction(layout: Layout, snapshot: _Snapshot, lead: int, after: NamespaceState) -> Multi:
     name_version, epoch_version = snapshot.versions
     epoch_version = (epoch_version + lead + 2**31) % 2**32 - 2**31  # versions wrap around like a Java int
     return Multi(
@@ -208,7 +210,7 @@ def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
     return sorted(unwrap(listing).names)
 
 
-class Fate(Enum):
+class RetireStatus(Enum):
     """The outcome of an attempt to retire a lock."""
 
     ABOVE = auto()  # the lock's next token is already above the floor
@@ -217,14 +219,14 @@ class Fate(Enum):
     BUSY = auto()  # the lock has a holder or waiters
 
 
-class Finding(NamedTuple):
+class RetireResult(NamedTuple):
     """The result of `retire`. ``obstacle`` is the path of the node that prevents a busy lock from being retired."""
 
-    fate: Fate
+    status: RetireStatus
     obstacle: str = ""
 
 
-def only_contend(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
+def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
     """Run an acquisition, but stop and return ``None`` before it creates a persistent node.
 
     A client without ADMIN permission cannot read the namespace's ACL, so its nodes could lock other clients out. They
@@ -244,7 +246,7 @@ def only_contend(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
         acquisition.close()
 
 
-def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool = False) -> Steps[Finding]:
+def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool = False) -> Steps[RetireResult]:
     """Delete ``lock`` with its counter paths, if its epoch is at most ``floor`` and it has no contenders.
 
     If the attempt ``own`` holds the lock, it is deleted too, together with the waiters behind it, which requeue in the
@@ -255,13 +257,13 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
         # The epoch is read last, or a placeholder that was opened in between would count as a busy lock in epoch 1.
         children, found = yield from read(Children(lock), Get(lock))
         if isinstance(found, NoNode) or isinstance(children, NoNode):
-            return Finding(Fate.ABOVE)
+            return RetireResult(RetireStatus.ABOVE)
         if load_lock_epoch(lock, unwrap(found).data) > floor:
-            return Finding(Fate.ABOVE)
+            return RetireResult(RetireStatus.ABOVE)
         counters = []
         for name in unwrap(children).names:
             if not (name.isascii() and name.isdecimal()):
-                return Finding(Fate.BUSY, f"{lock}/{name}")
+                return RetireResult(RetireStatus.BUSY, f"{lock}/{name}")
             counters.append(f"{lock}/{name}")
         listings = yield from read(*(Children(counter) for counter in counters))
         inside = [
@@ -271,19 +273,19 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
             for name in sorted(unwrap(listing).names)
         ]
         if inside and all(_is_in_semaphore(path) for path in inside):
-            return Finding(Fate.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
+            return RetireResult(RetireStatus.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
         obstacle = next((path for path in inside if not _is_deletable(path, own)), None)
         if obstacle is not None:
-            return Finding(Fate.BUSY, obstacle)
+            return RetireResult(RetireStatus.BUSY, obstacle)
         if own is not None and own.path not in inside:
-            return Finding(Fate.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
-        if look_only:
-            return Finding(Fate.DUE)
+            return RetireResult(RetireStatus.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
+        if dry_run:
+            return RetireResult(RetireStatus.DUE)
         to_delete = [*inside, *counters, lock]
         if sum(len(path) + _PATH_OVERHEAD for path in to_delete) > _MAX_TRANSACTION_BYTES:
-            return Finding(Fate.BUSY, inside[-1])
+            return RetireResult(RetireStatus.BUSY, inside[-1])
         try:
-            yield from ask(Multi(tuple(Delete(path) for path in to_delete)))
+            yield from send_one(Multi(tuple(Delete(path) for path in to_delete)))
         except (NoNode, NotEmpty):  # a contender joined or left concurrently
             yield Backoff(tries)
             tries += 1
@@ -291,8 +293,8 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
             continue  # the next read shows whether it was applied
         else:
             if own is not None:
-                own.gone()
-            return Finding(Fate.RETIRED)
+                own.clear_node()
+            return RetireResult(RetireStatus.RETIRED)
 
 
 def _is_deletable(path: str, own: Attempt | None) -> bool:

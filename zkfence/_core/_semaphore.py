@@ -72,7 +72,7 @@ class SlotAcquisition:
             except SessionLost:
                 permit.session_lost()
             except StartOver:
-                permit.gone()
+                permit.clear_node()
             try:
                 yield from self._leave_slot()
             except SessionLost:

@@ -31,7 +31,7 @@ from ._operations import (
 )
 
 
-class Dates:
+class ZxidTimes:
     """Bounds on the times of transactions, collected from the stats of lock nodes.
 
     ``last_before`` is the highest zxid that is known to precede ``time`` (Unix time), and ``newest`` the highest one
@@ -51,7 +51,7 @@ class Dates:
                     self.last_before = max(self.last_before, zxid)
 
 
-def leave_date(path: str) -> Steps[None]:
+def record_timestamp(path: str) -> Steps[None]:
     """Rewrite the data of the lock's counter path, so that its stat pairs the current zxid with a time.
 
     A rarely used lock preserves that timestamp longest. Failures are ignored, because the next run retries.

@@ -11,7 +11,7 @@ from typing import Any, Final
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps, Token, TokenRegressed
 
 from .._client._hosts import host_and_port
-from .._core._contenders import is_surely_held
+from .._core._contenders import verify_held
 from .._core._layout import contender_name
 from .._errors import GrantReleased, LockLost
 from .._logging import get_logger
@@ -183,7 +183,7 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
     known = error.floor if error.mark is None else error.mark.token
     if known is None or known <= error.stamp.token:
         return error
-    steps = is_surely_held(attempt.path, attempt.czxid, attempt.session_id, session)
+    steps = verify_held(attempt.path, attempt.czxid, attempt.session_id, session)
     try:
         with Driver(session, session.now() + min(_DIAGNOSIS_TIMEOUT, session.session_timeout)) as driver:
             if not driver.run(steps):

@@ -26,7 +26,7 @@ from zkfence_receivers.words import Mode, check_name
 
 from .._config._arguments import LOCK_ARGUMENT_HINTS, arguments_of, check_arguments
 from .._config._settings import namespace_of
-from .._core._acquire import Acquisition, Procedure
+from .._core._acquire import Acquirer, Acquisition
 from .._core._attempt import Attempt
 from .._core._kinds import EXCLUSIVE, Kind, semaphore
 from .._core._layout import CEILING, FORMAT, HANDOFF, MAX_CONTENDER_BYTES, MAX_PERMITS, Layout, slot_name
@@ -180,17 +180,17 @@ class LockBase:
             attempt, self._session, fresh_id=fresh_id, wait=wait, reads_own=reads_own, ceiling=self._ceiling
         )
 
-    def _new_procedure(self, *, wait: bool) -> Procedure:
+    def _new_procedure(self, *, wait: bool) -> Acquirer:
         """Create the protocol procedure for a new acquisition."""
         return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), wait=wait)
 
-    def _events(self, procedure: Procedure) -> LockEvents | None:
+    def _events(self, procedure: Acquirer) -> LockEvents | None:
         """Return an event emitter, or ``None`` to avoid its cost if there are no listeners and INFO logging is off."""
         if _listeners.listeners or _log.isEnabledFor(logging.INFO):
             return LockEvents(self.name, procedure.attempts[0].guid)
         return None
 
-    def _finish(self, procedure: Procedure) -> None:
+    def _finish(self, procedure: Acquirer) -> None:
         """Run the follow-up work of an acquisition, whether it succeeded or failed."""
         if self._session.cache.namespace(self._layout.namespace) is not None:
             explicit = None if isinstance(self._acl, InheritedAcl) else self._acl or self._session.client.default_acl
@@ -227,7 +227,7 @@ class LockBase:
         """Return whether the owner of ``held`` would deadlock by waiting for this lock."""
         return True
 
-    def _hold(self, procedure: Procedure, granted: Granted, owner: object, events: LockEvents | None) -> Holding:
+    def _hold(self, procedure: Acquirer, granted: Granted, owner: object, events: LockEvents | None) -> Holding:
         if events is not None:
             events.granted(granted.token)
         if self._acl not in self._session.readable_acls:
@@ -355,7 +355,7 @@ class SemaphoreBase(LockBase):
         attempt = self._attempt(slot_name(self.name, slot), EXCLUSIVE, guid)
         return self._acquisition(attempt, wait=False)
 
-    def _finish(self, procedure: Procedure) -> None:
+    def _finish(self, procedure: Acquirer) -> None:
         assert isinstance(procedure, SlotAcquisition)
         super()._finish(procedure)
         self._last_slot = procedure.slot

@@ -303,7 +303,7 @@ def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
 
 def leave_later(session: Session, attempts: Sequence[Attempt]) -> None:
     """Delete the attempts' nodes in the background, retrying until that succeeds or the session expires."""
-    left = [attempt for attempt in attempts if not attempt.nothing_left]
+    left = [attempt for attempt in attempts if not attempt.is_cleaned_up]
     if left:
         session.pending_removals.extend(left)
         session.run_in_background(partial(_leave_batch, session))
@@ -348,7 +348,7 @@ def _retry_leave(session: Session, attempts: Sequence[Attempt]) -> None:
 def _leave(session: Session, attempts: Sequence[Attempt], deadline: float | None) -> None:
     for attempt in attempts:
         try:
-            if not attempt.nothing_left:
+            if not attempt.is_cleaned_up:
                 with Driver(session, deadline) as driver:
                     driver.run(leave(attempt, session))
         except (SessionLost, NotConnected):

@@ -337,7 +337,7 @@ async def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
         with driver:
             for attempt in attempts:
                 try:
-                    if not attempt.nothing_left:
+                    if not attempt.is_cleaned_up:
                         await driver.run(leave(attempt, session))
                 except (SessionLost, NotConnected):
                     attempt.session_lost()

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from kazoo.client import KazooClient
 
 from .._client._client import Client
-from .._core._operations import MOMENT, Check, Exists, Multi, Throttled
+from .._core._operations import WATCH_DELAY, Check, Exists, Multi, Throttled
 from .._logging import get_logger
 from ._background_jobs import JobQueue
 from ._held_locks_base import HeldLocksBase
@@ -216,7 +216,7 @@ class Heartbeat:
     def _watch(self, now: float) -> None:
         """Set watches on the nodes of locks held for longer than a short delay. Most locks are released earlier."""
         if self._is_watching and now >= self._next_watch_at:
-            self._next_watch_at = now + MOMENT
+            self._next_watch_at = now + WATCH_DELAY
             self._is_watching = False  # clear first, so that a concurrent grant can set it again
             has_more = True
             try:
@@ -228,7 +228,7 @@ class Heartbeat:
     def _sleep_time(self, used_at: float) -> float:
         """Return the seconds until the next wakeup."""
         delay = self._time_to_next_check(used_at)
-        return min(delay, MOMENT) if self._is_watching else delay
+        return min(delay, WATCH_DELAY) if self._is_watching else delay
 
     def _time_to_next_check(self, used_at: float) -> float:
         session = self._session

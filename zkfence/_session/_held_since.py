@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
-from .._core._contenders import write_down
+from .._core._contenders import store_held_since
 from .._core._operations import BATCH, SessionLost
 from .._core._queue import Granted
 from .._errors import NotConnected
@@ -43,4 +43,4 @@ def publish_grant_times(session: Session, holdings: Iterable[Held]) -> None:
 
 def _write(session: Session, updates: Sequence[tuple[str, int, float]]) -> None:
     with suppress(SessionLost, NotConnected), Driver(session, None) as driver:
-        driver.run(write_down(updates))
+        driver.run(store_held_since(updates))

@@ -162,7 +162,7 @@ class Holding:
         """Mark the lock as lost because its node was deleted. Any new node at ``path`` belongs to another client."""
         for attempt in self.attempts:
             if attempt.path == path:
-                attempt.gone()
+                attempt.clear_node()
         reason = "its node was deleted"
         # Session expiry also deletes the node, and a stalled process may receive that event first.
         return self._lose(self._stall_reason_or(reason) if self.session.remaining() <= 0 else reason)

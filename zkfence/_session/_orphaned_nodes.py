@@ -15,7 +15,7 @@ from kazoo.protocol.serialization import int_struct, read_string, write_string
 from .._client._internals import submit
 from .._core._layout import parse_node_name
 from .._core._operations import Get, NoNode, SessionLost, Sync, read, read_many, unwrap
-from .._core._release import delete_surely, guid_of
+from .._core._release import ensure_deleted, guid_of
 from .._errors import NotConnected
 from ._driver import Driver
 from ._session import Session
@@ -41,7 +41,7 @@ def remove_orphaned_nodes(session: Session) -> None:
                 if not isinstance(node, NoNode):
                     guid = guid_of(unwrap(node).data)
                     if guid and (path.rsplit("/", 2)[0], guid) not in known:
-                        driver.run(delete_surely(path, node.stat.czxid))
+                        driver.run(ensure_deleted(path, node.stat.czxid))
     except (SessionLost, NotConnected):
         return  # ephemeral nodes are deleted with the session
 

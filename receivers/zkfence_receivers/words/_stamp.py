@@ -19,7 +19,7 @@ MAX_OP: Final = 2**53 - 1  # the largest integer that is exact as a double, and 
 _KEYS: Final = frozenset({"v", "token", "lock", "holder", "mode", "op"})
 _HEADER: Final = "Fencing-"
 _ALTERNATIVE_HEADER: Final = "X-Fencing-"  # an alternative prefix that other implementations use
-_MOST_BYTES: Final = 1024  # for the lock and the holder, which are copied into every mark and error
+_MAX_FIELD_BYTES: Final = 1024  # for the lock and the holder, which are copied into every mark and error
 _OP: Final = re.compile(r"[1-9][0-9]{0,15}", re.ASCII)
 
 
@@ -61,8 +61,8 @@ class Stamp:
                 size = len(text.encode())
             except UnicodeEncodeError as error:
                 raise InvalidStamp(f"a stamp's {field} must be valid Unicode, not {text!r}") from error
-            if size > _MOST_BYTES:
-                raise InvalidStamp(f"a stamp's {field} must be at most {_MOST_BYTES} bytes in UTF-8, got {size}")
+            if size > _MAX_FIELD_BYTES:
+                raise InvalidStamp(f"a stamp's {field} must be at most {_MAX_FIELD_BYTES} bytes in UTF-8, got {size}")
         try:
             object.__setattr__(self, "mode", Mode(self.mode))
         except ValueError:

@@ -312,7 +312,7 @@ def test_maximum_length_names_are_supported(store: FileReceiver) -> None:
 
 
 def test_oversized_stamp_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_stamp, "_MOST_BYTES", 10**6)  # allow a stamp larger than the file system's xattr limit
+    monkeypatch.setattr(_stamp, "_MAX_FIELD_BYTES", 10**6)  # allow a stamp larger than the file system's xattr limit
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         report = store.claim("report", stamp(7))

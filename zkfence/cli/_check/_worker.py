@@ -18,8 +18,20 @@ from ..._client._client import Client
 from ..._config._settings import Config
 from ..._connect import open_client
 from ..._core._layout import EPOCHS, Layout
-from ..._core._operations import BadVersion, Check, Create, Delete, Exists, Multi, NoNode, SetData, Steps, ask, read
-from ..._core._repair import survey
+from ..._core._operations import (
+    BadVersion,
+    Check,
+    Create,
+    Delete,
+    Exists,
+    Multi,
+    NoNode,
+    SetData,
+    Steps,
+    read,
+    send_one,
+)
+from ..._core._repair import read_namespace
 from ..._errors import AccessDenied, LockError, MissingChroot
 from ..._session._driver import DeadlinePassed, Driver
 from ..._session._inherited_acl import with_acl
@@ -57,7 +69,7 @@ def check_as_worker(
             session = Session.of(client)
             acl = session.inherited_acl(layout)
             with Driver(session, session.now() + left(), acl) as driver:
-                situation = driver.run(with_acl(acl, survey(layout)))
+                situation = driver.run(with_acl(acl, read_namespace(layout)))
                 parent = driver.run(with_acl(acl, _check_permissions(layout, chroot, exists=situation is not None)))
                 (locks,) = driver.run(read(Exists(layout.locks)))
             if situation is None:
@@ -181,7 +193,7 @@ def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[st
     use = Create(lock), Check(lock, -1), SetData(lock, b"", -1), Create(f"{lock}/1"), Delete(f"{lock}/1")
     written = layout.epoch if exists else parent if parent == layout.namespace else lock
     with suppress(BadVersion):
-        yield from ask(Multi((*use, SetData(written, b"", _NO_VERSION))))
+        yield from send_one(Multi((*use, SetData(written, b"", _NO_VERSION))))
     return parent
 
 
