@@ -1,5 +1,7 @@
 """Types and rules shared by locks and receivers. Imports neither kazoo nor any store.
 
+Source layout, for maintainers:
+
 - ``_admit``: the rule that accepts or rejects a request.
 - ``_token``, ``_stamp``: what a request carries, as text, JSON and HTTP headers.
 - ``_mark``: what a store records for each resource.
