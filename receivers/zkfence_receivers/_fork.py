@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 class ForkAware(Protocol):
     def reset_after_fork(self) -> None:
-        """Drop inherited state in the single-threaded child. Closing connections would end the parent's sessions."""
+        """Drop inherited state in the forked child. Do not close connections, because the parent still uses them."""
 
 
 _instances: Final[weakref.WeakSet[ForkAware]] = weakref.WeakSet()

@@ -20,7 +20,8 @@ def check_health(receiver: Receiver) -> None:
 def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = False) -> None:
     """Claim a reserved resource, and optionally write and delete its data. Listeners are not notified."""
     mark = receiver.mark(resource)
-    stamp = Stamp(Token(1 if mark is None else mark.token + 1), LOCK)  # stores do not rewrite an unchanged mark
+    # Use a higher token each time, because stores do not rewrite an unchanged mark.
+    stamp = Stamp(Token(1 if mark is None else mark.token + 1), LOCK)
     with suppress(StaleToken):  # a concurrent health check has just succeeded
         for action in (Action.CLAIM, Action.WRITE, Action.DELETE) if write else (Action.CLAIM,):
             receiver.perform(Request(resource, action, stamp))

@@ -29,7 +29,7 @@ class MarkCache:
         self._lock = threading.Lock()  # a thread of the parent may have held it during the fork
 
     def expected(self, request: Request) -> tuple[Mark, Mark] | None:
-        """Return the marks before and after a numbered change, if the cached mark has its token and admits it."""
+        """Predict the marks before and after a numbered change, or return ``None`` if the cache cannot be used."""
         with self._lock:
             known = self._marks.get(request.resource)
         if known is None or known.token != request.stamp.token or not is_numbered(request.stamp):

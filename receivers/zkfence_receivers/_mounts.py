@@ -31,7 +31,7 @@ class Mount(NamedTuple):
 
 
 class Hazard(NamedTuple):
-    """A risk of a file system. ``on_open`` is the action of a writer's constructor; the health check always fails."""
+    """A risk in a file system. ``on_open`` is how a writable receiver reacts. The health check fails on any hazard."""
 
     reason: str
     on_open: Literal["reject", "warn", "accept"]
@@ -41,7 +41,7 @@ class Hazard(NamedTuple):
 
 
 def hazard_at(path: str, *, sqlite: bool) -> Hazard | None:
-    """Return the hazard of the file system at ``path``, if any. SQLite is stricter, as its WAL needs shared memory."""
+    """Return the hazard at ``path``, if any. The rules are stricter for SQLite, whose WAL needs shared memory."""
     *_, kind, options = mount_of(path)
     where = f"it is on a file system of type {kind}"
     if _NETWORK.fullmatch(kind):
@@ -59,7 +59,6 @@ def hazard_at(path: str, *, sqlite: bool) -> Hazard | None:
 
 
 def check_file_system(path: str, durability: str, *, sqlite: bool, read_only: bool) -> None:
-    """Raise `UnsafeStore` or warn if the file system is unsafe. Called by receiver constructors."""
     if durability not in ("verify", "asserted"):
         raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
     hazard = hazard_at(path, sqlite=sqlite) if durability == "verify" else None
@@ -71,7 +70,6 @@ def check_file_system(path: str, durability: str, *, sqlite: bool, read_only: bo
 
 
 def is_read_only(path: str, requested: bool) -> bool:
-    """Return whether read-only access was requested or the file system is mounted read-only."""
     if boolean(requested, "read_only"):
         return True
     try:

@@ -216,10 +216,9 @@ class Receiver(ABC):
         return None if data is None else io.BytesIO(data)
 
     def _raise_if_stale(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # overriding is optional
-        """Raise early if the commit would be rejected. Overridden by stores in which staging is expensive."""
+        """Raise early if the commit would be rejected. Stores in which staging is expensive override this."""
 
     def _perform_timed(self, request: Request) -> Reply:
-        """Call `perform` and emit a `Requested` event."""
         if not _listeners.listeners:
             return self.perform(request)
         with timed_request(self, request.resource, request.action, request.stamp):
@@ -342,7 +341,7 @@ class Handle:
                     _log.warning("could not remove uncommitted data: %s", error)
 
     def _change(self, action: Action, payload: bytes = b"") -> Reply:
-        self._stamps.check()  # check before locking too: in a forked child, the lock may never be released
+        self._stamps.check()  # check before locking, because a forked child may inherit a lock that is never released
         with self._stamps.turn:
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
             reply = self._receiver._perform_timed(request)
@@ -385,7 +384,8 @@ class Request:
         """Apply `admit` to this request and return the decision, or raise the matching error if it is rejected."""
         forgotten = not data_present if mark is None else mark.token < self.stamp.token
         if self.claimed and forgotten:
-            if floor is not None and self.stamp.token < floor:  # retired, and perhaps claimed under another lock since
+            # The mark was retired, and another lock may have claimed the resource since.
+            if floor is not None and self.stamp.token < floor:
                 raise StaleToken(self.resource, self.stamp, None, floor=floor)
             raise MarkCorrupt(
                 self.resource,
@@ -428,7 +428,6 @@ def grantless_read(resource: str, mark: Mark | None) -> Request:
 
 
 def stamped_request(resource: str, payload: bytes | None, stamp: Stamp) -> Request:
-    """Build a write request, or a deletion if ``payload`` is ``None``. Raises `InvalidName` or TypeError."""
     check_name(resource, "resource")
     if not isinstance(stamp, Stamp):
         raise TypeError(
@@ -440,7 +439,6 @@ def stamped_request(resource: str, payload: bytes | None, stamp: Stamp) -> Reque
 
 
 def check_payload(data: bytes) -> bytes:
-    """Return ``data`` as bytes. Raises TypeError if it is not bytes-like."""
     if type(data) is bytes:
         return data
     if not isinstance(data, bytes | bytearray | memoryview):

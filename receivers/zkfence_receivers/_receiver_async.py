@@ -167,7 +167,7 @@ class Handle:
         return (await self._change(Action.DELETE)).existed
 
     async def _change(self, action: Action, payload: bytes = b"") -> Reply:
-        self._stamps.check()  # check before locking too: in a forked child, the lock may never be released
+        self._stamps.check()  # check before locking, because a forked child may inherit a lock that is never released
         async with turn_of(self._stamps):
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
             reply = await self._receiver._perform_timed(request)
@@ -253,7 +253,7 @@ async def _in_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs)
             raise _CancelledBeforeStart
         return call(*args, **kwargs)
 
-    # Not asyncio.to_thread, which needs a task: asyncio.run cancels all tasks on exit, which would orphan the thread.
+    # Avoid asyncio.to_thread: it needs a task, and asyncio.run cancels all tasks on exit, orphaning the thread.
     future = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, run_unless_cancelled)
     future.add_done_callback(_retrieve_exception)
     try:
@@ -272,6 +272,6 @@ class _CancelledBeforeStart(Exception):
 
 
 def _retrieve_exception(future: asyncio.Future[T]) -> None:
-    """Retrieve the future's exception, so that asyncio does not log it as never retrieved."""
+    """Prevent asyncio from logging "exception was never retrieved"."""
     if not future.cancelled():
         future.exception()

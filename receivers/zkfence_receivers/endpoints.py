@@ -1,4 +1,4 @@
-"""Fencing for your own web service, when lock holders call it and it writes through a receiver.
+"""Fencing for your own web service, which writes through a receiver on behalf of lock holders.
 
 Each request carries the worker's stamp in its headers, and the endpoint claims with `caller`. Invalid stamps and
 receiver errors become RFC 9457 problem responses, as in a gateway: use `answer_refusal` in Starlette and FastAPI, and

@@ -67,15 +67,14 @@ class DatasetFiles(ResourceState):
         self._commit(DatasetRecord(self.resource, mark, self.revision + 1, self.version))
 
     def publish(self, mark: Mark, version: str) -> None:
-        """Make a sealed version the current one."""
-        link = self._new_link(self._target_of(version))  # create it before the commit, in case the disk is full
+        link = self._new_link(self._target_of(version))  # a full disk must fail before the commit
         (self._versions / f"{version}{SEALED}").rename(self._versions / version)
         sync_path(self._versions)
         self._root.meta.sync()
         try:
             self._commit(DatasetRecord(self.resource, mark, self.revision + 1, version))
         except OSError:
-            (self._versions / version).rename(self._versions / f"{version}{SEALED}")  # lets the caller discard it
+            (self._versions / version).rename(self._versions / f"{version}{SEALED}")  # discard() needs this name
             raise
         with after_commit():
             self._switch_link(link)
@@ -100,7 +99,7 @@ class DatasetFiles(ResourceState):
 
     def _switch_link(self, link: Path) -> None:
         with suppress(FileNotFoundError):
-            os.utime(self._versions / self._link.readlink().parent.name)  # start the old version's retention
+            os.utime(self._versions / self._link.readlink().parent.name)  # its retention period starts now
         self._root.meta.move(link.name, self._root.data, self._names.data)
 
     def _commit(self, record: DatasetRecord) -> None:
@@ -116,7 +115,7 @@ class DatasetFiles(ResourceState):
 
 @dataclass(frozen=True, slots=True)
 class DatasetRecord(Record):
-    """A dataset's sidecar. ``version`` is empty before the first commit; ``reset`` is a pending reset log entry."""
+    """A dataset's sidecar. ``version`` is empty before the first commit. ``reset`` is a pending reset log entry."""
 
     form: ClassVar[str] = "dataset"
 

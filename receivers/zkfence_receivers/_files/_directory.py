@@ -50,7 +50,6 @@ class Directory:
         return cls(file, path)
 
     def subdirectory(self, name: str) -> Self:
-        """Open the subdirectory ``name``, creating it if necessary."""
         self.make_subdirectory(name)
         file = Descriptor()
         file.open(name, _OPEN_DIRECTORY, dir_fd=self.fd)
@@ -79,14 +78,12 @@ class Directory:
         return (status.st_dev, status.st_ino) == self._identity
 
     def make_subdirectory(self, name: str, mode: int = PRIVATE_DIRECTORY) -> None:
-        """Create the subdirectory ``name`` unless that name already exists."""
         with suppress(FileExistsError):
             os.mkdir(name, mode, dir_fd=self.fd)
             if mode != PRIVATE_DIRECTORY:
                 os.chmod(name, mode | os.stat(name, dir_fd=self.fd).st_mode, dir_fd=self.fd)  # override the umask
 
     def names(self) -> list[str]:
-        """Return the sorted names of the regular files in this directory."""
         with os.scandir(self.fd) as entries:
             return sorted(entry.name for entry in entries if entry.is_file(follow_symlinks=False))
 
@@ -95,7 +92,7 @@ class Directory:
         self.file.close()
 
     def open_into(self, file: Descriptor, name: str, flags: int) -> os.stat_result:
-        """Open a regular file into ``file``, which the caller must always close. Other types raise `UnsafeEntry`."""
+        """Open a file into ``file``, which the caller must always close. Raises `UnsafeEntry` if it is not regular."""
         try:
             fd = file.open(name, flags | _SAFE_FLAGS, PRIVATE_FILE, dir_fd=self.fd)
         except OSError as error:
@@ -114,7 +111,6 @@ class Directory:
             return None
 
     def identity(self, name: str) -> FileIdentity | None:
-        """Return the identity of an entry of any file type, or ``None`` if it does not exist."""
         try:
             status = os.stat(name, dir_fd=self.fd, follow_symlinks=False)
         except FileNotFoundError:
@@ -131,21 +127,17 @@ class Directory:
         return identity_of(status)
 
     def has(self, name: str) -> bool:
-        """Return whether the regular file ``name`` exists."""
         return self.plain_identity(name) is not None
 
     def size(self, name: str) -> int | None:
-        """Return the size in bytes of the regular file ``name``, or ``None`` if it does not exist."""
         identity = self.plain_identity(name)
         return None if identity is None else identity[-1]
 
     def read(self, name: str) -> bytes | None:
-        """Return the file's content, or ``None`` if it does not exist."""
         found = self.find(name)
         return None if found is None else found.content
 
     def find(self, name: str) -> FileContent | None:
-        """Return the file's content and identity, or ``None`` if it does not exist."""
         file = Descriptor()
         try:
             status = self.open_into(file, name, os.O_RDONLY)
@@ -212,7 +204,7 @@ class Directory:
                     self.discard(temp)  # free the space, in case the disk is full
                 raise
             try:
-                return identity_of(os.fstat(new.fd))  # read it after the rename, which updates the ctime
+                return identity_of(os.fstat(new.fd))  # call fstat after the rename, which updates the ctime
             except OSError:
                 return UNKNOWN_IDENTITY
         finally:
@@ -265,7 +257,6 @@ class Directory:
             raise InDoubt(f"fsync of {to.path}: {error}") from error
 
     def remove(self, name: str) -> None:
-        """Remove a file and fsync the directory."""
         with suppress(FileNotFoundError):
             os.unlink(name, dir_fd=self.fd)
         self.sync()
@@ -276,7 +267,6 @@ class Directory:
             os.unlink(name, dir_fd=self.fd)
 
     def sync(self) -> None:
-        """Make the directory's entries durable."""
         sync_file(self.fd)
 
     def _certainly_exists(self, name: str) -> bool:
@@ -296,7 +286,7 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """File content that may not fit in memory. A staged file, which has a digest, is moved; any other is copied."""
+    """File content that may not fit in memory. The file is moved if it has a ``staged_digest``, and copied if not."""
 
     directory: Directory
     name: str
@@ -320,8 +310,6 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class FileContent:
-    """A file's content or extended attribute, together with the file's identity."""
-
     content: bytes | None
     identity: FileIdentity
 
@@ -351,7 +339,7 @@ class Descriptor:
     def __init__(self) -> None:
         self._fds: list[int | None] = [_SENTINEL]
         self.close: Callable[[], object] = partial(deque, map(os.close, iter(self._fds.pop, _SENTINEL)), 0)
-        """Close the file if it is open, even if this raises `OSError`. The object cannot be reused."""
+        """Close the file if it is open. It is closed even if `OSError` is raised. The object cannot be reused."""
 
     def open(self, name: str, flags: int, mode: int = 0o600, *, dir_fd: int | None = None) -> int:
         self._fds.extend(map(partial(os.open, name, flags, dir_fd=dir_fd), (mode,)))
@@ -364,7 +352,6 @@ class Descriptor:
 
 
 def write_all(fd: int, content: bytes | memoryview) -> None:
-    """Write all of ``content``, continuing after short writes."""
     written = os.write(fd, content)
     while written < len(content):
         written += os.write(fd, memoryview(content)[written:])

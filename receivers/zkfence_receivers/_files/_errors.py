@@ -14,7 +14,7 @@ class UnsafeEntry(OSError):
 
 
 class InDoubt(Exception):
-    """A change may have been applied, but its durability is unknown. An `OSError` means that it was not applied."""
+    """A change may have been applied, and may not be durable. By contrast, `OSError` means that it was not applied."""
 
 
 class OtherForm(ReceiverError):

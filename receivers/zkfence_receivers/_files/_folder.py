@@ -80,7 +80,7 @@ class Folder:
 
     def _change(self, changes: Changes) -> Reply:
         payload = encode_changes(changes)
-        self._stamps.check()  # check before locking: in a forked child, the lock may never be released
+        self._stamps.check()  # check before locking, because a forked child may inherit a lock that is never released
         with self._stamps.turn:
             stamp = self._stamps.take()
             reply = self._receiver._perform_timed(Request(self.resource, Action.CHANGE, stamp, payload, claimed=True))
@@ -132,10 +132,9 @@ class FolderReceiver(Receiver):
     def __init__(self, root: Root, locks: Locks[ResourceState], store: Receiver) -> None:
         self._root = root
         self._locks = locks
-        self._store = store  # keep it alive, because its finalizer closes the root
+        self._store = store  # keep the FileReceiver alive, because its finalizer closes the root
 
     def folder(self, action: Action, resource: str, grant: Claimant | Stamp) -> Folder:
-        """Claim or adopt a folder."""
         return Folder(self, resource, self._claim_or_adopt(action, resource, grant))
 
     def apply(self, resource: str, changes: Changes, stamp: Stamp) -> Reply:

@@ -20,10 +20,10 @@ from ._state import Record, ResourceState, encode_record
 class FolderFiles(ResourceState):
     """A folder on disk. Every change is committed by replacing the sidecar, which doubles as the journal.
 
-    A change syncs its new files to the staging directory ``NAME.next``, commits a list of moves and removals, applies
-    it, and clears it. After a crash, the next request completes the list. Staged files belong to the commit while a
-    list exists and are garbage otherwise, because a new change starts only after the list is cleared, and empties the
-    staging directory first.
+    A change writes its new files to the staging directory ``NAME.next`` and syncs them. It then commits a journal of
+    moves and removals, applies the journal, and clears it. After a crash, the next request finishes applying it. Staged
+    files belong to the pending journal, or are garbage if there is none: a new change starts only after the journal is
+    cleared, and empties the staging directory first.
 
     Programs that read the directory directly may briefly see a partially applied change.
     """
@@ -60,7 +60,6 @@ class FolderFiles(ResourceState):
         return sum(sizes) if sizes else None
 
     def unsupported_entries(self) -> list[str]:
-        """Return the entries that are not regular files with validly encoded names."""
         with self._data() as data:
             if data is None:
                 return []
@@ -84,7 +83,7 @@ class FolderFiles(ResourceState):
             return
         if journal.reset:
             self._root.resets.add(journal.reset)
-        self._commit(replace(journal, reset=""))  # rewrite it even if unchanged, to make it durable
+        self._commit(replace(journal, reset=""))  # rewrite the journal even if unchanged, to make it durable
         self._make_directories()
         if journal.is_pending:
             self._finish(journal, resumed=True)
@@ -154,7 +153,7 @@ class FolderFiles(ResourceState):
         self.claim(journal.mark)  # clears the journal
 
     def _make_directories(self) -> None:
-        """Create the data and staging directories. Sync even if they exist, since their creator may have crashed."""
+        """Create the data and staging directories. Always sync, in case an earlier creator crashed before syncing."""
         for parent, name in ((self._root.data, self._names.data), (self._root.meta, self._names.next)):
             parent.make_subdirectory(name, directory_mode(self._root.file_mode))
             parent.sync()
@@ -210,7 +209,6 @@ def encode_changes(changes: Changes) -> bytes:
 
 
 def decode_changes(payload: bytes) -> dict[str, bytes | None]:
-    """Parse the output of `encode_changes`."""
     head, _, rest = payload.partition(_LINE)
     changes: dict[str, bytes | None] = {}
     for name, size in json.loads(head):
@@ -220,7 +218,6 @@ def decode_changes(payload: bytes) -> dict[str, bytes | None]:
 
 
 def component_of(name: str) -> str:
-    """Return the file's percent-encoded name on disk. Raises `InvalidName`."""
     component = encode_component(check_name(name, "file"))
     if len(component) > MAX_COMPONENT:
         raise InvalidName(
@@ -240,7 +237,6 @@ def _is_component(name: str) -> bool:
 
 @contextmanager
 def _opened(parent: Directory, name: str) -> Iterator[Directory | None]:
-    """Yield the open subdirectory ``name``, or ``None`` if it does not exist."""
     file = Descriptor()
     try:
         yield parent.open_subdirectory(name, file)

@@ -70,8 +70,7 @@ class Locks(Generic[T]):
     def hold(self, name: str, resource: str) -> Iterator[HeldLock[T]]:
         """Hold the lock file ``name``. On timeout, raises `StoreBusy` with the last writer's process id.
 
-        The lock is always released on exit. A signal handler can raise before an acquisition is recorded, so the
-        cleanup does not rely on flags alone.
+        The lock is always released on exit, even if a signal handler raises before the acquisition is recorded.
         """
         file, acquired = self._files.get(name) or self._new_file(name, resource), False
         try:
@@ -103,7 +102,7 @@ class Locks(Generic[T]):
 
     @contextmanager
     def share(self, name: str, resource: str) -> Iterator[int]:
-        """Take a shared lock without writing anything, if the lock file exists, and yield the durable revision."""
+        """Hold a shared lock on the lock file, if it exists, and yield the durable revision. Nothing is written."""
         with closing(Descriptor()) as file:
             if not self._directory.has(name):
                 yield UNKNOWN_REVISION
@@ -161,12 +160,12 @@ class Locks(Generic[T]):
         )
 
     def _evict_one(self) -> bool:
-        """Close the oldest idle lock file, and return whether one was found."""
+        """Close the oldest idle lock file, and return whether there was one."""
         for file in list(self._files.values()):  # copy, because a finalizer may call close() at any time
             if file.mutex.acquire(blocking=False):
                 try:
                     if not file.held:
-                        file.is_evicted = True  # a thread that still references it will close it after use
+                        file.is_evicted = True  # a thread that still references the file will close it after use
                         file.close()
                         self._files.pop(file.name, None)
                         return True
@@ -197,7 +196,7 @@ class HeldLock(Generic[T]):
         return LockHeader.decode(self._header).revision
 
     def cache(self, state: T) -> None:
-        """Cache ``state``, unless another receiver has started a change since this one last wrote."""
+        """Cache ``state`` if this receiver was the last one to start a change."""
         file = self._file
         if LockHeader.decode(self._header).writer == self._writer.id:
             file.header, file.cached = self._header, state
@@ -222,9 +221,9 @@ class HeldLock(Generic[T]):
 
 
 class LockFile(Generic[T]):
-    """A resource's lock file, kept open between requests, and the resource's ``cached`` state.
+    """A resource's lock file, kept open between requests, together with the resource's cached state.
 
-    The cache is valid while the file's header equals ``header`` and the resource's files are unchanged.
+    ``cached`` is valid while the header on disk equals ``header`` and the resource's files are unchanged.
     """
 
     __slots__ = ("_file", "cached", "fd", "header", "held", "inode", "is_evicted", "mutex", "name")
@@ -242,7 +241,7 @@ class LockFile(Generic[T]):
 
     def open(self, directory: Directory) -> None:
         with suppress(OSError):
-            self._file.close()  # may still be open after a failed attempt
+            self._file.close()  # the file may still be open after a failed attempt
         self._file = Descriptor()
         status = directory.open_into(self._file, self.name, os.O_RDWR | os.O_CREAT)
         self.inode = status.st_dev, status.st_ino
@@ -293,12 +292,10 @@ class LockHeader:
 
 
 class Writer:
-    """The identity that a receiver writes to lock file headers."""
-
     def __init__(self) -> None:
         self.id = os.urandom(8)
         writer_name = f"process {os.getpid()} on {socket.gethostname()}".encode(errors="replace")
-        # Fixed size, so that overwriting it in place succeeds even on a full disk.
+        # The name has a fixed size, so that overwriting it in place succeeds even on a full disk.
         self._name = writer_name[: _SIZE - HEADER_SIZE].ljust(_SIZE - HEADER_SIZE)
 
     def sign(self, fd: int, revision: int) -> bytes:
@@ -308,7 +305,7 @@ class Writer:
         return header
 
     def confirm(self, fd: int, revision: int) -> bytes:
-        """Update the revision in a lock file that this writer has signed, and return the new header."""
+        """Update the revision in a lock file that already names this writer, and return the new header."""
         header = _HEADER.pack(_MAGIC, self.id, revision)
         os.pwrite(fd, header, 0)
         return header
@@ -338,7 +335,6 @@ _instances: weakref.WeakSet[Locks[Any]] = weakref.WeakSet()
 
 
 def _fd_budget_exhausted() -> bool:
-    """Return whether the lock files of all stores have used up their share of the file descriptor limit."""
     limit, _ = getrlimit(RLIMIT_NOFILE)
     return limit != RLIM_INFINITY and sum(len(locks._files) for locks in _instances) >= limit // _FD_LIMIT_DIVISOR
 

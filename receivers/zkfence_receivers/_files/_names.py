@@ -19,8 +19,8 @@ class FileNames:
     """The names of one resource's files. ``data`` is in the store's root, and all others are in ``.zkfence``.
 
     Names cannot collide on a case-sensitive file system: the encoding is reversible, each metadata file has exactly one
-    of seven suffixes, and "+" occurs only in long names, which end in their hash. No stem starts with a dot, except the
-    hash that replaces it in ``plain``.
+    of seven suffixes, and "+" occurs only in long names, which end in their hash. Only ``plain`` can start with a dot,
+    which happens when it is a hash of the encoded name.
     """
 
     data: str

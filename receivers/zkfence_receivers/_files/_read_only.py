@@ -1,4 +1,4 @@
-"""Read-only access to a file store. Without running recovery, it reports the state that recovery would produce."""
+"""Read-only access to a file store. It cannot run recovery, so it reports the state that recovery would produce."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 def inspect(path: Path, timeout: float, resource: str, query: Callable[[ResourceState], T]) -> T | None:
-    """Open the store and return ``query`` applied to the resource, or ``None`` if the store does not exist yet."""
+    """Open the store and call ``query`` with the resource's state. Returns ``None`` if the store does not exist."""
     names = FileNames.of(resource)
     has_data = os.path.lexists(path / names.data)  # check this first: a writer creates the store before any data
     root = Root.open_to_read(path, timeout)
@@ -35,7 +35,7 @@ def inspect(path: Path, timeout: float, resource: str, query: Callable[[Resource
     with translated(resource), closing(root):
         root.check_location(resource)
         if not root.meta.has(names.lock):
-            # Writers create the lock file before any change, so the result is valid if it still does not exist.
+            # Writers create the lock file before any change, so the result is valid if that file is still missing.
             with suppress(OSError, ReceiverError):
                 result = query(state_of(root, resource))
                 if not root.meta.has(names.lock):
@@ -50,11 +50,11 @@ def inspect(path: Path, timeout: float, resource: str, query: Callable[[Resource
 
 
 def pin(resource: str, source: Source, token: Token | None) -> Snapshot:
-    """Pin the current version with an open descriptor, since a read-only receiver cannot create a hard link."""
+    """Return a snapshot that keeps the file open, because a read-only receiver cannot retain it with a hard link."""
     file = Descriptor()
 
     def read(_: str) -> IO[bytes]:
-        held = Path(f"/proc/self/fd/{file.fd}")  # unlike dup(), opening it gives each reader its own offset
+        held = Path(f"/proc/self/fd/{file.fd}")  # unlike dup(), opening this path gives each reader its own offset
         return open_version(resource, held if held.exists() else path, lambda found: pin_name(resource, found) == name)
 
     weakref.finalize(read, file.close)

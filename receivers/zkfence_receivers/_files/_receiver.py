@@ -114,7 +114,7 @@ class FileReceiver(VersionedReceiver):
 
     @property
     def _root(self) -> Root:
-        """The writable store. Raises `UnsafeStore` for a read-only receiver, which blocks all changes."""
+        """The writable store. Raises `UnsafeStore` if the receiver is read-only, which prevents all changes."""
         if self._writable is None:
             raise UnsafeStore(
                 "", f"{self._path} is mounted or opened read-only, which allows only snapshot(), size() and mark()"
@@ -338,7 +338,7 @@ def _check_mark(files: ResourceState) -> None:
 
 
 def _mark_of_orphan(files: ResourceFiles, request: Request) -> Mark | None:
-    """Rebuild a lost sidecar's mark from the data file's token. Any request but an adoption raises `MarkCorrupt`."""
+    """Rebuild a missing sidecar's mark from the data file's token. Raises `MarkCorrupt` except for an adoption."""
     token = files.orphaned_at
     if token is None or request.action is not Action.ADOPT:
         _check_mark(files)

@@ -43,7 +43,7 @@ def state_of(root: Root, resource: str) -> ResourceState:
 
 
 def kind_of(root: Root, resource: str) -> type[ResourceState]:
-    """Return the state class for the resource's type. Without a mark, infer it from the path, defaulting to a file."""
+    """Return the state class for the resource's type. An unmarked directory is a folder, and the default is a file."""
     file = FILES[root.keeping]
     try:
         file(root, resource)

@@ -135,7 +135,7 @@ def _opening(path: Path) -> Iterator[ExitStack]:
 
 
 def _read_keeping(meta: Directory, xattrs: bool) -> Keeping | None:
-    """Return the store's record location, or ``None`` for a new store. Read-only, so that it works on a full disk."""
+    """Return where the store keeps write records, or ``None`` if it is new. Writes nothing, as the disk may be full."""
     raw = meta.read(_STORE.mark)
     if raw is None:
         return None
@@ -156,7 +156,6 @@ def _read_keeping(meta: Directory, xattrs: bool) -> Keeping | None:
 
 
 def _initialize_store(meta: Directory, xattrs: bool) -> Keeping:
-    """Initialize a new store, using extended attributes if the file system supports them."""
     keeping = Keeping.XATTR if xattrs and _supports_xattrs(meta) else Keeping.SIDECAR
     _write_store(meta, keeping)
     return keeping
@@ -169,7 +168,7 @@ def _write_store(meta: Directory, keeping: Keeping) -> None:
         _STORE.mark,
         content,
         temp=_STORE.temp,
-        attribute=content if keeping is Keeping.XATTR else None,  # detects a copy that dropped attributes
+        attribute=content if keeping is Keeping.XATTR else None,  # used to detect a copy without attributes
     )
 
 
@@ -228,7 +227,7 @@ def _undo_fs_group(data: Directory, meta: Directory, file_mode: int) -> None:
 
 
 def _deny_group_write(parent: int, name: str, *, files: bool) -> None:
-    """Recursively remove group write permission. Uses descriptors, because the group could swap in a symbolic link."""
+    """Recursively remove group write permission. Uses descriptors, because a group member could swap in a symlink."""
     with closing(Descriptor()) as file:
         try:
             status = os.fstat(file.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent))

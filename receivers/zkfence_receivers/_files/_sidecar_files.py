@@ -51,7 +51,7 @@ class SidecarFiles(ResourceFiles):
             journal = replace(journal, reset="")
         if journal is not None and journal.content is CommittedState.PRESENT and self._next_is_committed(journal):
             meta.move(names.next, self._root.data, names.data)
-        meta.discard(names.next)  # needed even after the move: renaming between two links to one file keeps both
+        meta.discard(names.next)  # also needed after the move: rename() keeps both names if they link to one file
         if journal is not None and journal.content is CommittedState.DELETING:
             self._finish_deletion(journal)
         elif journal is not None:
@@ -92,8 +92,8 @@ class SidecarFiles(ResourceFiles):
 
     def _put_data(self, journal: FileJournal, payload: bytes | Source) -> None:
         meta, names = self._root.meta, self._names
-        # Replace atomically, because NAME.next may hold the only durable copy of an interrupted commit's data.
-        # Sync it, because the data must be durable before its commit.
+        # Replace NAME.next atomically, because it may hold the only durable copy of an interrupted commit's data.
+        # replace() also syncs the file, because the data must be durable before it is committed.
         meta.replace(meta, names.next, payload, temp=names.temp, mode=self._root.file_mode)
         try:
             if isinstance(payload, Source):
@@ -154,8 +154,6 @@ class FileJournal(Record):
 
 
 class CommittedState(StrEnum):
-    """The committed state of the data file."""
-
-    ABSENT = "absent"  # any existing file is foreign
-    PRESENT = "present"  # in place, or still in NAME.next
+    ABSENT = "absent"  # any file that exists was not written through a receiver
+    PRESENT = "present"  # the data is in place, or still in NAME.next
     DELETING = "leaving"  # deleted, but the file may not be unlinked yet

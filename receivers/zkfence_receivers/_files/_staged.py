@@ -43,7 +43,7 @@ class FileStream(StagedStream):
         self._root = root
         self._resource = resource
         self.digest = version = new_version(stamp)
-        # Only a sidecar's crash recovery needs a hash of the content, and SHA-256 is slower than a fast disk.
+        # Hash the content only if sidecar recovery needs it, because SHA-256 is slower than a fast disk.
         self._hash = begin_digest(Action.WRITE) if root.keeping is Keeping.SIDECAR else None
         self._size = self._flushed = 0
         with translated(resource):
@@ -114,7 +114,7 @@ class FileDataset(StagedDataset):
         sealed, data = self._sealed, self._sealed / DATA
         with translated(self._resource):
             sealed.mkdir(PRIVATE_DIRECTORY)
-            self._stage.rename(data)  # after this, a late task's paths no longer point into this version
+            self._stage.rename(data)  # after the rename, a task that is still running cannot reach these files by path
             if not data.is_dir():
                 raise self._rejected(data, _NOT_REGULAR)
             for path, status in _walk(data):  # check for open writers first, so that the manifest's sizes are final
@@ -157,7 +157,7 @@ def _link(source: str, target: str) -> None:
 
 
 def _is_iceberg_metadata(path: Path, stage: str) -> bool:
-    """Return whether ``path`` is Iceberg metadata that refers to ``stage``. Mentions in other files are harmless."""
+    """Return whether ``path`` is Iceberg metadata that contains the stage's name. Other files may safely contain it."""
     if not path.name.endswith((".metadata.json", ".metadata.json.gz")):
         return False
     content = path.read_bytes()
@@ -179,7 +179,7 @@ def _has_writer(path: Path) -> bool:
             except BlockingIOError:
                 time.sleep(0.01)  # a child process holds inherited descriptors until it calls exec
                 continue
-            except OSError:  # leases are unsupported, or another user owns the file; readers detect later changes
+            except OSError:  # leases are unsupported, or another user owns the file; readers will detect later writes
                 pass
             return False
     return True

@@ -16,26 +16,24 @@ from ._root import Root
 
 
 class DataStatus(Enum):
-    """The status of a resource's data file."""
-
     ABSENT = "absent"
     MANAGED = "managed"
     FOREIGN = "foreign"  # not written through a receiver
 
 
 class ResourceState(ABC):
-    """The on-disk state of one resource, loaded on construction and updated by its own changes.
+    """The on-disk state of one resource. It is loaded on construction and updated by this object's methods.
 
-    Without the resource's lock, only ``mark`` may be used. With it, call `recover` first if `needs_recovery` or the
-    lock file's header requires it. The object is invalid after a recovery or a failed change.
+    Without the resource's lock, only ``mark`` may be used. After locking, call `recover` first if `needs_recovery` or
+    the lock file's header requires it. The object is invalid after a recovery or a failed change.
 
-    Changes are durable when they return. `OSError` means that a change was not applied (the mark may have the new
-    token, but not the new op), and `InDoubt` that it may have been.
+    Changes are durable when they return. `OSError` means that a change was not applied, although the mark may have the
+    new token (but not the new op). `InDoubt` means that the change may have been applied.
     """
 
     mark: Mark | None
     revision: int
-    """The revision of the newest record, or 0 without one. Every change increases it."""
+    """The revision of the newest record, or 0 if there is no record. Every change increases it."""
 
     _mark_identity: FileIdentity | None
 
@@ -61,12 +59,12 @@ class ResourceState(ABC):
 
     @property
     def orphaned_at(self) -> Token | None:
-        """The token in the data file if its sidecar, and thus its lock and holder, is missing. Otherwise ``None``."""
+        """The data file's token if the sidecar, which records the lock and holder, is missing. Otherwise ``None``."""
         return None
 
     @abstractmethod
     def size(self) -> int | None:
-        """Return the size of the data in bytes, including foreign data, or ``None`` if there is none."""
+        """Return the size of the data in bytes, even if it bypassed the receiver, or ``None`` if there is no data."""
 
     @property
     @abstractmethod
@@ -75,7 +73,7 @@ class ResourceState(ABC):
 
     @abstractmethod
     def recover(self) -> None:
-        """Complete or roll back an interrupted change, and rewrite the state to make it durable. Retry on failure."""
+        """Complete or roll back an interrupted change, and rewrite the state to make it durable. Safe to retry."""
 
     @abstractmethod
     def claim(self, mark: Mark) -> None:
@@ -87,8 +85,6 @@ class ResourceState(ABC):
 
 
 class ResourceFiles(ResourceState):
-    """The state of a resource that is a single file."""
-
     data: DataStatus
     _data_identity: FileIdentity | None
 

@@ -49,7 +49,7 @@ def plain_path(root: Root, resource: str) -> Path:
 
 
 def make_versions(root: Root, resource: str, *, plain: bool = False) -> Path:
-    """Create the directory, and let everyone who may read data files traverse it."""
+    """Create the resource's versions directory, and make it traversable for all users who may read data files."""
     root.locks.check_open(resource)
     root.check_location(resource)
     path = (plain_path if plain else versions_path)(root, resource)
@@ -68,7 +68,7 @@ def pin_name(resource: str, status: os.stat_result) -> str:
 
 
 def pin(root: Root, resource: str, token: Token | None) -> Snapshot:
-    """Retain the current version of a single file. Requires the resource's lock."""
+    """Retain the current version of a file with a hard link, and return its snapshot. Requires the resource's lock."""
     path = Path(root.data.path, FileNames.of(resource).data)
     status = path.stat()
     name = pin_name(resource, status)
@@ -87,7 +87,7 @@ def pin(root: Root, resource: str, token: Token | None) -> Snapshot:
 def open_version(resource: str, path: Path, is_intact: Callable[[os.stat_result], bool] = lambda _: True) -> IO[bytes]:
     with translated(resource), suppress(FileNotFoundError):
         raw = io.FileIO(path)
-        del raw.name  # libraries would reopen a path, and some fail if the name is a descriptor
+        del raw.name  # some libraries reopen a file by its name, and some fail if the name is a descriptor
         file = io.BufferedReader(raw)
         if is_intact(os.fstat(file.fileno())):
             return file
@@ -162,7 +162,8 @@ class FileVersions(Versions):
             if record is None:
                 return None
             disk = shutil.disk_usage(self._meta.path)
-        return None if disk.free < disk.total / 50 else record  # a crashed holder's stage may be filling the disk
+        # A crashed holder's stage may be filling the disk, so do not postpone the sweep if space is low.
+        return None if disk.free < disk.total / 50 else record
 
     def record_sweep(self, record: bytes) -> None:
         with translated(self._resource):

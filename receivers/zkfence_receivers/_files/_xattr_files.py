@@ -1,4 +1,4 @@
-"""Single-file resources whose write record is an extended attribute (the *tag*), so that one rename commits both."""
+"""Single-file resources that store their mark in an extended attribute (the *tag*), renamed along with the data."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from ._state import DataStatus, Record, ResourceFiles, check_number, decode_reco
 class XattrFiles(ResourceFiles):
     """A file whose writes commit by renaming the tagged data file. Claims and deletions replace the sidecar.
 
-    The mark is the newer of the two records: the higher token, or the higher revision of the same token. The sidecar's
-    token is raised first, so the mark's token cannot decrease if the data file loses its tag, is removed, or is
-    restored from a backup. Data is foreign if it has no tag for this resource, or if it reappears after its deletion.
+    The tag and the sidecar each hold a mark. The one with the higher token applies or, for equal tokens, the one with
+    the higher revision. The sidecar's token is raised first, so the token cannot decrease if the data file loses its
+    tag, is removed, or is restored from a backup. Data is foreign if it has no tag for this resource, or if it
+    reappears after its deletion.
     """
 
     def __init__(self, root: Root, resource: str) -> None:
@@ -96,7 +97,7 @@ class XattrFiles(ResourceFiles):
         else:
             self._root.data.sync()
         self._tag, self.data, self._data_identity = None, DataStatus.ABSENT, None
-        self.claim(mark)  # completes the deletion: any file that appears later is foreign
+        self.claim(mark)  # completes the deletion, so a file that appears later counts as foreign
 
     def _claimed(self, mark: Mark) -> Mark:
         """Return the mark to store before the data is written, which has the new token but not the new op."""
@@ -198,9 +199,9 @@ class TagCodec:
     """Encoder and decoder for one resource's tags.
 
     The compact form holds the token, the last op and its digest, the revision, and a hash of the resource's name. It
-    implies that this token wrote the data. Lock and holder come from the sidecar, which is raised to the token before
-    the data is written. A mark that this cannot reproduce (adopted data, or a deletion's reply that remains after an
-    unnumbered write) is stored as a `FullTag`.
+    implies that this token wrote the data. The lock and holder come from the sidecar, which gets the token before the
+    data is written. Other marks are stored as a `FullTag`: those of adopted data, and those that still hold a
+    deletion's reply after an unnumbered write.
     """
 
     def __init__(self, resource: str) -> None:

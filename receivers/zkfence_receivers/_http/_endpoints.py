@@ -33,7 +33,6 @@ def caller(headers: Mapping[str, str], *, is_current: Callable[[Stamp], bool] | 
 
 
 def check_lease(is_current: Callable[[Stamp], bool] | None, stamp: Stamp, resource: str = "") -> None:
-    """Raise `LeaseOver` if the sender of ``stamp`` has lost its lock, or `StoreFailed` if the check fails."""
     if is_current is None:
         return
     try:

@@ -10,7 +10,7 @@ from ..words import CLAIMS, Action, OutcomeUnknown, ReceiverError, StoreFailed
 
 
 class NoResponse(Exception):
-    """The gateway did not respond, so the request may have been applied. ``retryable`` means the connection broke."""
+    """The gateway did not respond, so the request may have been applied. A broken connection sets ``retryable``."""
 
     def __init__(self, reason: str, *, retryable: bool = False) -> None:
         super().__init__(reason)
@@ -35,13 +35,11 @@ def not_gateway(resource: str, response: BaseHTTPResponse) -> StoreFailed | NoRe
 
 
 def request_failed(request: Request, lost: NoResponse) -> ReceiverError:
-    """Return the error to raise when ``request`` got no response and will not be retried."""
     if request.action is Action.READ:
         return read_failed(request.resource, lost)
     return OutcomeUnknown(request.resource, request.stamp, str(lost), claiming=request.action in CLAIMS)
 
 
 def read_failed(resource: str, lost: NoResponse) -> StoreFailed:
-    """Return the error for a failed read, which cannot have changed anything."""
     hint = ". If this persists, it may require TLS (https://) or a client certificate" if lost.retryable else ""
     return StoreFailed(resource, f"{resource!r}: the gateway did not respond; nothing was changed ({lost}){hint}")

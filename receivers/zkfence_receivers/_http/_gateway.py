@@ -139,7 +139,6 @@ class _Endpoints:
         return Response(media_type="application/octet-stream", headers=headers | {"Content-Length": str(size)})
 
     async def mark(self, incoming: requests.Request) -> Response:
-        """Return the resource's mark as JSON."""
         self._authorize(incoming)
         mark = await run_in_threadpool(self._receiver.mark, parse_resource(incoming.scope["query_string"]))
         if mark is None:
@@ -167,7 +166,7 @@ class _Endpoints:
 
     def _lease_check_works(self, stamp: Stamp) -> bool:
         if self._is_current is not None:
-            with suppress(InvalidStamp, LookupError, ValueError):  # rejecting the dummy stamp is healthy
+            with suppress(InvalidStamp, LookupError, ValueError):  # an error about the dummy stamp is expected
                 self._is_current(stamp)
         return True
 
@@ -177,7 +176,6 @@ class _Endpoints:
             raise HTTPException(401, "the gateway key is missing or wrong", {"WWW-Authenticate": "Bearer"})
 
     async def _body(self, incoming: requests.Request) -> bytes:
-        """Read the complete request body, or raise `HTTPException`."""
         if "Content-Length" not in incoming.headers and "Transfer-Encoding" not in incoming.headers:
             raise HTTPException(411, "a write requires a body; send Content-Length: 0 for an empty one")
         for header in _UNSUPPORTED_HEADERS:
@@ -205,13 +203,11 @@ _problem: Final = partial(JSONResponse, media_type=PROBLEM)
 
 
 def refusal(error: ZkfenceError, **headers: str) -> Response:
-    """Return the HTTP response for ``error``."""
     status = status_of(error)
     return _problem(problem(error), status, headers | refusal_headers(status))
 
 
 async def _on_error(incoming: requests.Request, error: Exception) -> Response:
-    """Log the error for the operator, and return its HTTP response."""
     assert isinstance(error, ZkfenceError)
     client = incoming.client.host if incoming.client else "a client"
     _log.warning("%s %s from %s: %s: %s", incoming.method, incoming.url.path, client, type(error).__name__, error)

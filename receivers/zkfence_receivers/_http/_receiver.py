@@ -181,7 +181,6 @@ class HttpReceiver(Receiver):
 
 
 def _split_url(url: str) -> tuple[str, str, int | None, str]:
-    """Split a gateway URL into scheme, host, port and path."""
     try:
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and not (parts.query or parts.fragment):

@@ -101,7 +101,7 @@ def _bearer(key: str) -> str:
 
 
 def query_for(resource: str) -> str:
-    """Return the query string for ``resource``. In the path, proxies could normalize ``a//b`` to ``a/b``."""
+    """Return the query string for ``resource``. The name is not in the path, where proxies may normalize ``a//b``."""
     return _PARAMETER + quote(resource, safe="")
 
 
@@ -143,7 +143,7 @@ def problem(error: ZkfenceError) -> dict[str, Any]:
     if isinstance(error, Refused):
         fields["mark"] = None if error.mark is None else json.loads(error.mark.to_json())
     if type(error) is StaleToken and error.mark is None:
-        # Clients that predate floors require a mark with this error. A mark at the floor is equivalent for them.
+        # Clients from before floors were added require a mark with this error, so send one at the floor's token.
         stand_in = Mark(error.floor or error.stamp.token, lock=error.stamp.lock)
         fields |= {"mark": json.loads(stand_in.to_json()), "floor": error.floor and str(error.floor)}
     if isinstance(error, MarkCorrupt | OutcomeUnknown):
@@ -162,7 +162,7 @@ def refusal_problem(error: Exception, headers: Iterable[str]) -> dict[str, Any] 
 
 
 def read_problem(body: bytes, resource: str, request: Request | None = None) -> ZkfenceError | None:
-    """Return the error that ``body`` describes, or ``None`` if unrecognized. Pass ``request`` if it had a stamp."""
+    """Return the error that ``body`` describes, or ``None`` if unrecognized. Errors with a stamp need ``request``."""
     try:
         fields = json.loads(body)
         title, detail = fields["title"], fields["detail"]

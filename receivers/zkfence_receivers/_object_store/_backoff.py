@@ -23,7 +23,6 @@ class Backoff:
         return time.monotonic() >= self._deadline
 
     def pause(self) -> None:
-        """Sleep until the next attempt, but not past the deadline."""
         remaining = max(0.0, self._deadline - time.monotonic())
         time.sleep(min(remaining, self._delay * random.uniform(0.5, 1.0)))  # noqa: S311
         self._delay = min(2 * self._delay, _MAX_DELAY)

@@ -196,20 +196,17 @@ def classify_error(error: Exception, *, repeated: bool = False) -> CallFailed:
 
 
 def check_client(client: object) -> None:
-    """Raise `TypeError` unless ``client`` is a boto3 S3 client."""
     if not isinstance(client, BaseClient) or client.meta.service_model.service_name != "s3":
         raise TypeError(f"client must be created with boto3.client('s3'), got {client!r}")
 
 
 def check_bucket(bucket: object) -> str:
-    """Return ``bucket``, or raise `TypeError` if it is not a non-empty string."""
     if not isinstance(bucket, str) or not bucket:
         raise TypeError(f"bucket must be a non-empty string, got {bucket!r}")
     return bucket
 
 
 def check_put_options(options: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return a validated copy of ``options``. Raises `TypeError` or `ValueError`."""
     if options is None:
         return {}
     if not isinstance(options, Mapping):

@@ -75,7 +75,6 @@ def translate(resource: str, failed: CallFailed) -> ReceiverError:
 
 @contextmanager
 def translated(resource: str) -> Iterator[None]:
-    """Convert failures that changed nothing to public errors."""
     try:
         yield
     except CallFailed as failed:
@@ -85,8 +84,10 @@ def translated(resource: str) -> Iterator[None]:
 class CallFailed(Exception):
     """A failed call to the store. Internal: the receiver translates it to a public error.
 
-    ``unclear``: an attempt may have been applied despite the error. ``repeated``: the client or the receiver sent the
-    call more than once. ``busy``: the store is throttling requests. ``answered``: the store sent a response.
+    ``unclear`` is true if an attempt may have been applied despite the error.
+    ``repeated`` is true if the client or the receiver sent the call more than once.
+    ``busy`` is true if the store is throttling requests.
+    ``answered`` is true if the store sent a response.
     """
 
     def __init__(
@@ -122,8 +123,6 @@ def busy(resource: str) -> StoreBusy:
 
 
 class FailureKind(enum.Enum):
-    """The category of a failed call."""
-
     MISSING = "missing"  # the object does not exist
     CONDITION = "condition"  # the precondition failed, or a concurrent write conflicted
     REJECTED = "rejected"  # a permanent error, which a retry cannot fix

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 _IN_FLIGHT: Final = 48 * 2**20  # bytes
 _EQUAL_PARTS: Final = 6400  # parts keep one size for the first 100 GiB, because some services reject unequal parts
-_DOUBLE_AFTER: Final = 300  # then the size doubles every this many parts, which allows 8 TiB in total
+_DOUBLE_AFTER: Final = 300  # after _EQUAL_PARTS, the part size doubles every 300 parts, which allows 8 TiB in total
 _LARGEST_PART: Final = 5 * 2**30
 
 
@@ -34,12 +34,12 @@ class MultipartUpload(Upload):
         may_grow: bool,
     ) -> None:
         self.part_size = part_size
-        # Cloudflare R2 would reject unequal parts only after the whole upload. "auto" is the name of its region.
+        # Cloudflare R2, whose region is "auto", rejects unequal parts, and only after the whole upload.
         is_r2 = ".r2.cloudflarestorage.com" in client.meta.endpoint_url or client.meta.region_name == "auto"
         self._may_grow = may_grow and not is_r2
         self._client = client
         self._send = send
-        # If boto3 adds a checksum to each part, S3 requires it to be declared up front.
+        # If boto3 adds a checksum to each part, S3 requires the algorithm to be declared when the upload starts.
         checksums = getattr(client.meta.config, "request_checksum_calculation", "") == "when_supported"
         self._checksum = {"ChecksumAlgorithm": "CRC32"} if checksums else {}
         created = send(client.create_multipart_upload, Key=key, **self._checksum, **options)
@@ -62,7 +62,7 @@ class MultipartUpload(Upload):
         self._send(self._client.complete_multipart_upload, MultipartUpload=parts, IfNoneMatch="*", **self._upload)
 
     def abort(self) -> None:
-        wait(self._running)  # a part in flight could outlive the abort
+        wait(self._running)  # a part that is still in flight could be stored after the abort
         self._send(self._client.abort_multipart_upload, **self._upload)
 
     def _send_part(self, number: int, data: bytes) -> dict[str, Any]:

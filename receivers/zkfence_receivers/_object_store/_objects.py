@@ -130,7 +130,7 @@ class Objects(ABC):
         raise NotImplementedError
 
     def delete_batches(self, keys: list[str]) -> Iterator[str]:
-        """Delete ``keys`` in batches, and yield those that still need an individual `delete`, which reports errors."""
+        """Delete ``keys`` in batches and yield those that remain. Pass each one to `delete`, which reports errors."""
         for start in range(0, len(keys), 1000):
             left = keys[start : start + 1000]
             with suppress(CallFailed):  # not every store supports batch deletion
@@ -146,13 +146,13 @@ class Objects(ABC):
         """Classify an exception raised by the client."""
 
     def put_body(self, key: str, data: bytes) -> None:
-        """Create a body. This is idempotent."""
+        """Create a data object. Safe to retry."""
         try:
             # The key is unique, but a bucket policy may require conditional writes.
             self._create_body(key, data)
         except CallFailed as failed:
             if failed.kind is not FailureKind.CONDITION or self.size(key) != len(data):
-                raise  # otherwise, an earlier attempt of this request created the object
+                raise  # a conflict with an object of the right size means that an earlier attempt created it
 
     def discard(self, key: str) -> None:
         """Delete an unreferenced object on a best-effort basis. Skipped if the last call got no response."""
@@ -163,7 +163,6 @@ class Objects(ABC):
                 _log.warning("could not delete the unused object %r: %s", key, failed)
 
     def _find(self, call: Callable[..., T], *positional: Any, **named: Any) -> T | None:
-        """Like `_call`, but return ``None`` if the object does not exist."""
         try:
             return self._call(call, *positional, **named)
         except CallFailed as failed:

@@ -45,8 +45,6 @@ _DETAILS: Final = "\n\nDebug source:"
 
 
 class ObstoreObjects(Objects):
-    """Access to an Azure container or a Google Cloud Storage bucket through obstore."""
-
     client_errors = (BaseError, OSError, ValueError)
 
     def __init__(self, store: AnyStore, backoff: Backoff) -> None:
@@ -103,7 +101,7 @@ class ObstoreObjects(Objects):
 
         def next_page() -> Any:
             nonlocal pages
-            # A failed listing appears exhausted afterwards, so a retry must start a new one.
+            # After an error, the listing's iterator appears exhausted, so a retry must start a new listing.
             listing = pages or obstore.list(self._store, prefix, offset=last, chunk_size=500)
             pages = None
             page, pages = next(listing, None), listing
@@ -143,7 +141,7 @@ class ObstoreObjects(Objects):
 
     def _classify(self, error: Exception, *, repeated: bool) -> CallFailed:
         text = str(error)
-        # Only an HTTP error has a status and a response body. Its text starts with the key, which can contain anything.
+        # Only HTTP errors have a status and a body. Skip the start of the message, which quotes the arbitrary key.
         _, is_http, response = text.partition(_DETAILS)[0].rpartition("Server returned non-2xx ")
         response = response if is_http and not isinstance(self._store, MemoryStore) else ""
         found = _STATUS.match(response) or _BATCH_STATUS.match(text.partition(_DETAILS)[0])
@@ -182,7 +180,7 @@ class _Writer(Upload):
         self._send(self._file.close)
 
     def abort(self) -> None:
-        if self._is_usable:  # obstore cannot abort, but a completed object can be deleted
+        if self._is_usable:  # obstore cannot abort an upload, so complete it and let the caller delete the object
             self.complete()
 
 
@@ -198,7 +196,6 @@ def _check_process() -> None:
 
 
 def check_store(store: object) -> AnyStore:
-    """Return ``store``, or raise `TypeError` if it is not a supported obstore store."""
     if isinstance(store, AzureStore | GCSStore | MemoryStore):
         return store
     raise TypeError(

@@ -15,7 +15,7 @@ from ..words import InvalidName, Mark, MarkCorrupt, Stamp, Token, encode_compone
 from ..words._encoding import load_object
 
 FORMAT: Final = 1
-_DATASET: Final = {"v": 2, "form": "dataset"}  # version 2 stops earlier releases from reading a manifest as data
+_DATASET: Final = {"v": 2, "form": "dataset"}  # version 2 stops older zkfence versions from reading a manifest as data
 HISTORY: Final = 32  # number of change ids that a pointer keeps
 _KEYS: Final = frozenset({"v", "mark", "body", "history"})
 _BODY_KEYS: Final = frozenset({"key", "size", "sha256"})
@@ -37,7 +37,7 @@ class Pointer:
 
     @classmethod
     def after(cls, before: Pointer | None, mark: Mark, body: Body | None, *, is_dataset: bool = False) -> Self:
-        """Return the successor of ``before``. ``is_dataset`` applies only to a resource's first pointer."""
+        """Return the pointer that replaces ``before``. ``is_dataset`` is ignored unless ``before`` is ``None``."""
         is_dataset = is_dataset if before is None else before.is_dataset
         history = (_NO_POINTER,) if before is None else before.history
         return cls(mark, body, (*history[1 - HISTORY :], secrets.token_hex(8)), is_dataset)
@@ -56,7 +56,6 @@ class Pointer:
         return WriteOutcome.SUPERSEDED if before in found else WriteOutcome.UNKNOWN
 
     def to_json(self) -> bytes:
-        """Serialize the pointer as versioned JSON."""
         body = self.body and {"key": self.body.key, "size": self.body.size, "sha256": self.body.sha256}
         fields = {"v": FORMAT, "mark": json.loads(self.mark.to_json()), "body": body, "history": self.history}
         if self.is_dataset:
@@ -65,7 +64,6 @@ class Pointer:
 
     @classmethod
     def from_json(cls, text: bytes, resource: str) -> Self:
-        """Parse the output of `to_json`. Raises `MarkCorrupt` for invalid input or a newer format version."""
         try:
             fields = load_object(text)
             is_dataset = all(fields.get(name) == value for name, value in _DATASET.items())
@@ -86,7 +84,7 @@ class Pointer:
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """A reference to a data object. ``size`` is in bytes, and ``sha256`` is hex, or ``None`` for an adopted copy."""
+    """A reference to a data object. ``size`` is in bytes. ``sha256`` is a hex digest, or ``None`` for adopted data."""
 
     key: str
     size: int
@@ -98,11 +96,9 @@ class Body:
 
 
 class WriteOutcome(enum.Enum):
-    """The outcome of a conditional pointer write."""
-
     APPLIED = "applied"
     PENDING = "pending"  # not applied yet, but an attempt in flight still could be
-    SUPERSEDED = "superseded"  # not applied, and another change has replaced its predecessor
+    SUPERSEDED = "superseded"  # not applied, because another change replaced the previous pointer first
     UNKNOWN = "unknown"  # the history no longer reaches back far enough
 
 
@@ -129,11 +125,11 @@ _MAX_COMPONENT: Final = 240  # bytes; stores that keep objects as files allow 25
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """The keys of one resource's objects.
+    """The keys of one resource's objects. Internal keys are under ``.zkfence/``, which no encoded name can match.
 
-    ``plain`` is where an application without zkfence would store the data. ``unencoded`` is the same without
-    percent-encoding; an object there belongs to another resource if that one's pointer, ``namesake``, exists. The
-    receiver's own objects are under ``.zkfence/``, and no encoded name starts with a dot.
+    ``plain`` is the key at which an application without zkfence would store the data.
+    ``unencoded`` is the same key without percent-encoding.
+    ``namesake`` is the pointer key of any other resource whose plain key equals ``unencoded``.
     """
 
     plain: str
@@ -152,7 +148,7 @@ class Keys:
 
     @classmethod
     def at(cls, prefix: str, component: str) -> Self:
-        """Return the keys for an encoded name. For a hashed long name, only those under ``.zkfence/`` are valid."""
+        """Return the keys for an encoded name. If the name was hashed, only the keys under ``.zkfence/`` are valid."""
         return cls._of(prefix, unquote(component), component)
 
     @classmethod
@@ -184,12 +180,10 @@ class Keys:
 
 
 def probe_key(prefix: str) -> str:
-    """Return a unique key for a temporary probe object."""
     return f"{prefix}/.zkfence/.probe/{secrets.token_hex(8)}"
 
 
 def check_prefix(prefix: str) -> str:
-    """Return ``prefix``, or raise `InvalidName`."""
     if not isinstance(prefix, str):
         raise InvalidName(f"prefix must be a string, got {type(prefix).__name__}")
     if not prefix.isascii() or not prefix.isprintable() or len(prefix) > _MAX_PREFIX:

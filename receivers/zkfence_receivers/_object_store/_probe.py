@@ -13,7 +13,7 @@ from ._objects import Objects
 from ._pointer import probe_key
 from ._threads import in_thread
 
-_WRITERS: Final = 5  # boto3's default pool has ten connections
+_WRITERS: Final = 5  # must fit in boto3's default pool of ten connections
 _BARRIER_TIMEOUT: Final = 10.0  # seconds that the writers wait for each other at the barrier
 _INCONSISTENT_READ: Final = "a read did not return the last acknowledged write, or a rejected write was applied"
 _NOT_ATOMIC: Final = (
@@ -23,7 +23,7 @@ _NOT_ATOMIC: Final = (
 
 
 class ProbeFailed(Exception):
-    """The store lacks a guarantee that the receiver needs. The message names it."""
+    """The store lacks a guarantee that the receiver needs. The message names the guarantee."""
 
 
 def probe(objects: Objects, prefix: str) -> None:
@@ -46,7 +46,6 @@ def probe(objects: Objects, prefix: str) -> None:
 
 
 def _try_write(objects: Objects, key: str, data: bytes, etag: str | None) -> bool:
-    """Return whether a conditional write succeeded. Raises `CallFailed` for errors other than a failed condition."""
     try:
         objects.replace(key, data, etag)
     except CallFailed as failed:
@@ -75,7 +74,7 @@ def _race_writes(objects: Objects, key: str, etag: str | None) -> None:
     winners = sum(future.result() for future in writes)
     if winners > 1:
         raise ProbeFailed(_NOT_ATOMIC)
-    if winners == 0:  # all were throttled, or the client retried the winning write and reported its conflict
+    if winners == 0:  # every write was throttled, or the client retried the successful one and got a conflict
         _try_write(objects, key, payloads[0], etag)
     found = objects.get(key)
     if found is None or found.data not in payloads:

@@ -39,8 +39,6 @@ Durability = Literal["verified", "unverified", "asserted"]
 
 
 class BucketReceiver(VersionedReceiver):
-    """Base class of `S3Receiver` and `ObjectStoreReceiver`. Subclasses supply the client."""
-
     def __init__(
         self, *, prefix: str, timeout: Duration, retention: Duration, durability: Literal["verify", "asserted"]
     ) -> None:

@@ -19,7 +19,7 @@ from ._staged import ObjectDataset, ObjectStream
 
 
 class StoredResource:
-    """Operations on one resource's objects. Methods raise `CallFailed` for store errors, as well as public errors."""
+    """Operations on one resource's objects. Methods raise `CallFailed` if a store call fails, or a `ReceiverError`."""
 
     def __init__(self, objects: Objects, keys: Keys, resource: str) -> None:
         self._objects = objects
@@ -28,7 +28,7 @@ class StoredResource:
         self.backoff = objects.backoff
 
     def pointer(self) -> PointerState:
-        """Read only the pointer, without checking for a plain object. Raises `MarkCorrupt`."""
+        """Read the pointer, without checking for data that has no mark. Raises `MarkCorrupt`."""
         found = self._objects.get(self._keys.pointer)
         if found is None:
             return PointerState(None)
@@ -49,7 +49,7 @@ class StoredResource:
         if not self._objects.any(self._keys.bodies):
             self._check_unencoded()
             return state
-        state = self.pointer()  # reread it, in case the resource's first write has just happened
+        state = self.pointer()  # read the pointer again, in case the resource's first write has just happened
         if state.pointer is None:
             raise MarkCorrupt(self.resource, "the pointer was removed, but the data still exists")
         return state
@@ -90,7 +90,6 @@ class StoredResource:
         return found.data
 
     def put(self, stamp: Stamp, data: bytes) -> Body:
-        """Upload a new body, which no pointer references yet."""
         body = Body(self._keys.new_body(stamp), len(data), hashlib.sha256(data).hexdigest())
         try:
             self._objects.put_body(body.key, data)
@@ -100,7 +99,7 @@ class StoredResource:
         return body
 
     def copy_plain(self, stamp: Stamp) -> Body | None:
-        """Copy the plain object to a new body. Returns ``None`` if the object no longer exists."""
+        """Copy the object that is being adopted to a new body. Returns ``None`` if the object no longer exists."""
         key = self._keys.new_body(stamp)
         try:
             self._objects.copy(self._keys.plain, key)
@@ -138,11 +137,10 @@ class StoredResource:
         self._objects.discard(key)
 
     def swap(self, state: PointerState, pointer: Pointer) -> bool:
-        """Replace ``state``'s pointer with ``pointer``. Returns ``False`` if the write was not and never will be
-        applied.
+        """Replace ``state``'s pointer with ``pointer``. Returns ``False`` if another change replaced it first.
 
         Every failure is resolved by rereading the pointer, even a failed condition, because boto3 may have sent the
-        write twice. While the old pointer is current, the same write is retried; all attempts name the same ETag, so at
+        write twice. While the old pointer is current, the same write is retried. All attempts name the same ETag, so at
         most one is applied. Raises `InDoubt` if the outcome is unknown, and `StoreFailed` or `StoreBusy` if nothing was
         changed.
         """
@@ -185,7 +183,7 @@ class StoredResource:
 
 @dataclass(frozen=True, slots=True)
 class PointerState:
-    """A resource as read from the store: a pointer and its ETag, a ``plain`` object without a pointer, or neither."""
+    """A resource as read from the store. ``plain`` is true if it has data from outside zkfence and no pointer."""
 
     pointer: Pointer | None
     etag: str | None = None
@@ -210,7 +208,7 @@ class PointerState:
 
 
 class Change:
-    """One change request, which is checked and applied again whenever it loses a race for the pointer."""
+    """One change request. It is checked again and retried whenever a concurrent change replaces the pointer first."""
 
     def __init__(self, stored: StoredResource, request: Request, *, is_dataset: bool, retain: bool) -> None:
         self._stored = stored
@@ -221,7 +219,6 @@ class Change:
         self._body: Body | None = None  # uploaded for this request, but not yet referenced by a pointer
 
     def run(self) -> Reply:
-        """Apply the request. Raises `Refused`, or the errors of `StoredResource`."""
         try:
             while (reply := self._attempt()) is None:
                 if self._backoff.expired:
@@ -245,7 +242,7 @@ class Change:
             return Reply(existed=mark.reply == EXISTED, duplicate=True)
         done = Reply(existed=state.present)
         if state.pointer is None and request.action in (Action.WRITE, Action.DELETE):
-            # Create the pointer first, so that bodies without a pointer always mean that it was removed.
+            # Create the pointer before any body, so that a body without a pointer always indicates a removed pointer.
             self._swap(state, Mark(mark.token, None, mark.lock, mark.holder), None)
             return None
         match request.action:

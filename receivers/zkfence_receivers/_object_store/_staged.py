@@ -1,4 +1,4 @@
-"""Uncommitted streams and datasets of an object store. Each becomes a body: the data, or a dataset's manifest."""
+"""Uncommitted streams and datasets of an object store. A stream's body is its data, and a dataset's is its manifest."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class ObjectStream(StagedStream):
             failure = None
             try:
                 self._upload.complete()
-            except CallFailed as failed:  # a retry fails if the first attempt succeeded
+            except CallFailed as failed:  # not fatal yet: the client's retry fails if its first attempt succeeded
                 failure = failed
             if self._connect().size(self._key) != self._size:
                 raise failure or StoreFailed(

@@ -1,4 +1,4 @@
-"""Concurrent work on plain threads: `concurrent.futures` rejects new work once the main thread has finished."""
+"""Concurrent calls on plain threads, because executors reject new work once the main thread has finished."""
 
 from __future__ import annotations
 

@@ -49,7 +49,8 @@ class ObjectVersions(Versions):
             self._bodies = {key.removeprefix(keys.bodies) for key, _ in objects.entries(keys.bodies)}
             if self._is_dataset:
                 self._directories = set(objects.children(keys.datasets))
-            if self._staged or len(self._bodies) >= MANY_VERSIONS:  # this sweep may postpone those of streaming writers
+            # With many versions, this sweep postpones other writers' sweeps, so it must clean up their uploads too.
+            if self._staged or len(self._bodies) >= MANY_VERSIONS:
                 self._find_uploads(keys.datasets if self._is_dataset else keys.bodies)
             for key, _ in objects.entries(keys.replaced):
                 name, _dot, nanoseconds = key.removeprefix(keys.replaced).partition(".")
@@ -67,7 +68,7 @@ class ObjectVersions(Versions):
         self.remove([name], bounded=False)
 
     def remove(self, names: list[str], *, bounded: bool) -> int:
-        """Remove versions. Each marker is deleted last, so that the next sweep can finish an interrupted removal."""
+        """Remove versions. Retention markers are deleted last, so that the next sweep can finish an interrupted one."""
         removed = self._bodies.union(self._uploads).intersection(names)
         reached_leftovers = False
         for name in sorted(names, reverse=True):
@@ -77,8 +78,8 @@ class ObjectVersions(Versions):
                 if name in self._directories and (name in removed or not reached_leftovers):
                     if self._remove_files(name):
                         removed.add(name)
-                    # Names are visited newest first, so a bounded sweep can skip the rest once it finds a directory
-                    # that holds only undeletable markers. Abandoned stages are newer than such directories.
+                    # Some directory markers cannot be deleted. Names are visited newest first, and abandoned stages are
+                    # newer than such leftovers, so a bounded sweep skips old directories after the first leftover.
                     reached_leftovers |= bounded and name not in removed
         self._delete({self._keys.bodies + name: name for name in self._bodies.intersection(names)})
         self._delete({key: name for name in names for key in self._markers[name]})
@@ -112,7 +113,7 @@ class ObjectVersions(Versions):
         return has_data
 
     def _remove_directory(self, key: str) -> None:
-        """Delete directories recursively, since hierarchical namespaces hide them and delete only empty ones."""
+        """Delete a directory recursively. Hierarchical stores do not list directories, and delete only empty ones."""
         try:
             self._objects.delete(key)
         except CallFailed as failed:
@@ -123,14 +124,14 @@ class ObjectVersions(Versions):
             self._objects.delete(key)
 
     def _delete(self, versions: dict[str, str]) -> None:
-        """Delete the keys of a key-to-version mapping, skipping versions that have already failed in this sweep."""
+        """Delete objects, given as a mapping from key to version. Skip versions that already failed in this sweep."""
         for key in self._objects.delete_batches([key for key, name in versions.items() if name not in self._failures]):
             with self._attempt(versions[key]):
                 self._objects.delete(key)
 
     @contextmanager
     def _attempt(self, name: str) -> Iterator[None]:
-        """Record a failure and continue, unless the store seems to be down."""
+        """Record a failure in the block and continue, unless the store seems to be down."""
         try:
             yield
         except CallFailed as failed:
@@ -161,7 +162,7 @@ class ObjectVersions(Versions):
 
 
 def list_files(objects: Objects, directory: str) -> Manifest:
-    """List a directory's files, omitting empty directory markers, whose trailing slash obstore strips."""
+    """List a directory's files. Directory markers are omitted, even if obstore has stripped their trailing slash."""
     found = {key[len(directory) + 1 :]: entry for key, entry in objects.entries(f"{directory}/")}
     parents = {""} | {name.rpartition("/")[0] for name in found}
     return {name: entry for name, entry in found.items() if entry.size or not (name in parents or name.endswith("/"))}

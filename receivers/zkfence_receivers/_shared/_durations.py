@@ -14,7 +14,7 @@ _WITH_UNITS: Final = re.compile("".join(rf"(?:(\d+(?:\.\d*)?|\.\d+) *{unit} *)?"
 
 
 def seconds(value: object, what: str) -> float:
-    """Convert ``30``, ``"30"``, ``"30s"``, ``"1h30m"`` or a `timedelta` to seconds. ``what`` names it in errors.
+    """Convert ``30``, ``"30"``, ``"30s"``, ``"1h30m"`` or a `timedelta` to seconds. ``what`` is the setting's name.
 
     Raises `TypeError` for other types, and `ValueError` for malformed strings, negative values and NaN. Zero and
     infinity are accepted: the caller decides whether they make sense.

@@ -14,7 +14,7 @@ _MAX_IDLE: Final = 16
 
 
 class _IdleConnections(queue.LifoQueue[Any]):
-    """A lock-free queue of idle connections. A KeyboardInterrupt could leave the base class's lock held."""
+    """A queue of idle connections. It takes no lock, because a KeyboardInterrupt could leave the lock held."""
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         if len(self.queue) < _MAX_IDLE:
@@ -51,5 +51,4 @@ class _SecurePool(urllib3.HTTPSConnectionPool):
 
 
 def create_pool(host: str, port: int | None, tls: ssl.SSLContext | None) -> urllib3.HTTPConnectionPool:
-    """Return a pool that connects lazily. If ``tls`` is ``None``, it uses plain HTTP."""
     return _PlainPool(host, port) if tls is None else _SecurePool(host, port, ssl_context=tls)

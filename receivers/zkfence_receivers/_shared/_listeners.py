@@ -63,8 +63,6 @@ def emit(event: Event) -> None:
 
 
 class Listener:
-    """An event callback with its queue and delivery thread."""
-
     def __init__(self, callback: Callable[[Event], object]) -> None:
         self._callback = callback
         self._dropped = 0

@@ -15,7 +15,7 @@ def local_path(given: str | os.PathLike[str]) -> Path:
     if not text:
         raise ValueError("the path is empty; check for an unset variable, or use '.' for the current directory")
     path = Path(text)
-    if not text.startswith("~") or path.exists():  # 0.1.0 did not expand ~, so keep using a path that it created
+    if not text.startswith("~") or path.exists():  # version 0.1.0 did not expand ~, so keep any path that it created
         return path
     try:
         return path.expanduser()

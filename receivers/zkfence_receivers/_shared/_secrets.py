@@ -19,7 +19,7 @@ _log: Final = logging.getLogger("zkfence.secrets")
 
 
 def secret(name: str) -> Secret | None:
-    """Return the environment variable ``name``, or the file that ``name + "_FILE"`` points to.
+    """Return a callable for the secret in the environment variable ``name``, or in the file named by ``<name>_FILE``.
 
     Empty variables count as unset. Raises `ValueError` if both are set, or if the file is unreadable or empty.
     """
@@ -30,18 +30,16 @@ def secret(name: str) -> Secret | None:
 
 
 def secret_file(path: str, what: str) -> Secret:
-    """Return a callable that rereads the secret file. A pipe is read only once. ``what`` names the setting in
-    errors.
-    """
+    """Return a callable that rereads the secret file. A pipe is read only once. ``what`` is the setting's name."""
     file = input_file(path, what)
     value = _read(file, what)
     return partial(_read, file, what) if file.is_file() else lambda: value
 
 
 def input_file(path: str, what: str) -> Path:
-    """Return a path that survives a change of directory. Symbolic links are kept, because a renewal replaces them."""
+    """Return the absolute path. Symbolic links are not resolved, because rotating a secret replaces them."""
     file = Path(os.path.expanduser(path)).absolute()  # noqa: PTH111  # pathlib raises for an unknown user
-    if not os.path.exists(file):  # noqa: PTH110  # also false for a name that is too long
+    if not os.path.exists(file):  # noqa: PTH110  # unlike pathlib, this does not raise if the name is too long
         check_text(path, what)
     return file
 
@@ -55,7 +53,7 @@ def _read(file: Path, what: str) -> str:
         raise ValueError(f"cannot read the file that {what} points to: {error.strerror}") from None
     except UnicodeError:
         text = "\0"
-    if "\0" in text:  # also UTF-16 without a byte order mark
+    if "\0" in text:  # this also catches UTF-16 without a byte order mark
         raise ValueError(f"the file that {what} points to is not UTF-8 text")
     if not trimmed(text):
         raise ValueError(f"the file that {what} points to is empty")
@@ -63,9 +61,10 @@ def _read(file: Path, what: str) -> str:
 
 
 class Renewable(Generic[T]):
-    """A value that is loaded from files on every call. Only the constructor raises the errors of ``load``.
+    """A value that is reloaded from files on every call.
 
-    Later, the last usable value is returned instead: a file may be half-renewed, or deleted after the start.
+    The constructor raises if ``load`` fails. Later calls return the last good value instead, because a file may be in
+    the middle of a rotation or may have been deleted since startup.
     """
 
     def __init__(self, load: Callable[[], T]) -> None:

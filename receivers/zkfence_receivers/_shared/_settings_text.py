@@ -41,7 +41,7 @@ def check_text(text: str, what: str, advice: str = "") -> str:
 
 
 def boolean(value: object, what: str) -> bool:
-    """Convert a boolean argument. Python's truth test would turn ``"false"`` into ``True``."""
+    """Parse a boolean argument. Plain ``bool()`` would turn the string ``"false"`` into ``True``."""
     if isinstance(value, str) and value.strip().lower() in _BOOLEANS:
         return _BOOLEANS[value.strip().lower()]
     if value in (True, False, None, ""):

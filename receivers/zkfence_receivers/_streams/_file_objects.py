@@ -49,10 +49,10 @@ class OpenOptions:
 
 
 class WriteBlock(io.IOBase):
-    """A context manager that yields the file, and rejects being used as the file itself.
+    """The result of ``open()`` in a write mode: a context manager that yields the file, but is not writable itself.
 
-    ``close()`` cannot be the commit, because wrappers and the garbage collector also call it after a failure. So data
-    written outside a ``with`` block would be dropped silently.
+    ``close()`` cannot commit, because wrappers and the garbage collector also call it after a failure. Writes outside a
+    ``with`` block therefore raise an error instead of being dropped silently.
     """
 
     def __init__(self, block: AbstractContextManager[IO[Any]]) -> None:
@@ -75,7 +75,7 @@ class WriteBlock(io.IOBase):
 
 @contextmanager
 def writing(staged: StagedStream, options: OpenOptions, check_grant: Callable[[], None]) -> Iterator[IO[Any]]:
-    """Yield a file. Exits cleanly only if everything written to it has reached ``staged``."""
+    """Yield a file that writes to ``staged``. Raises on exit if any write has failed."""
     with staged.spool(check_grant) if "+" in options.mode else nullcontext() as spool:
         sink = _Sink(staged, check_grant) if spool is None else _SeekableSink(staged, check_grant, spool)
         file = options.wrap((_Sequential if spool is None else io.BufferedRandom)(sink, _BUFFER))
@@ -91,12 +91,12 @@ def writing(staged: StagedStream, options: OpenOptions, check_grant: Callable[[]
             sink.close()  # after an error, this drops the buffered data
             # Clear the errors: their tracebacks would keep h5py objects alive, which crashes the interpreter at exit.
             failure, sink.failure, sink.rejection = sink.failure, None, None
-        if failure is not None:  # a library may have swallowed it, or converted it to another type
+        if failure is not None:  # a library may have swallowed the error or converted it to another type
             raise failure
 
 
 class _Sink(io.RawIOBase):
-    """A raw file that writes to a stage. It omits ``name`` and ``fileno()``, which pandas and polars would write to."""
+    """A raw file that writes to a stage. It has no ``name`` or ``fileno()``, so pandas and polars cannot bypass it."""
 
     mode = "wb"
 
@@ -185,7 +185,7 @@ class _Sequential(io.BufferedWriter):
         self._reject(is_probe=True)  # the position is always at the end, so a read would return nothing
 
     def _reject(self, *, is_probe: bool) -> NoReturn:
-        """Reject the call. A no-op does not fail the stream, because zipfile uses one to test for seek support."""
+        """Reject the call. A call with no effect does not prevent the commit, because zipfile probes with one."""
         error = io.UnsupportedOperation("this stream cannot seek, read or truncate: use mode 'w+b', or 'w+' for text")
         self.raw.rejection = error
         if not is_probe:

@@ -19,7 +19,7 @@ class Staged(ABC):
     """An uncommitted version of a resource. Its methods raise only `ReceiverError`."""
 
     digest: str = ""
-    """Identifies the data by a hash or a unique name, so that a retried commit is recognized. Final after `seal`."""
+    """A hash or unique name of the data, used to recognize a retried commit. It does not change after `seal`."""
 
     @abstractmethod
     def seal(self) -> None:
@@ -52,7 +52,7 @@ class StagedStream(Staged):
 
     @abstractmethod
     def write(self, data: memoryview) -> None:
-        """Append all of ``data``, which the caller reuses afterwards."""
+        """Append all of ``data``. Do not keep a reference, because the caller reuses the buffer."""
 
     def check_size(self, size: int) -> None:
         """Raise `StoreFailed` if ``size`` exceeds the store's limit."""
@@ -85,7 +85,7 @@ class StagedStream(Staged):
 
 class StagedDataset(Staged):
     has_data: bool
-    """Whether the stage has any files besides job markers. Set by `seal`."""
+    """Whether the stage has any files besides markers such as ``_SUCCESS``. Set by `seal`."""
 
     @abstractmethod
     def create(self, *, keep_path: bool) -> str:

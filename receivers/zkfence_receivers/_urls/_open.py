@@ -50,7 +50,6 @@ def open_receiver(url: str | os.PathLike[str]) -> Receiver:
 
 
 def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
-    """Open the receiver for a parsed URL. ``verify=False`` skips the durability check."""
     kind = receiver_class(url.kind)
     options = dict(url.options)  # the functions below remove the client's options, and the receiver gets the rest
     if not verify and url.kind != "gateway":
@@ -101,7 +100,7 @@ def _tls(options: dict[str, Any]) -> ssl.SSLContext | None:
 
 
 class _RenewedContext(ssl.SSLContext):
-    """Wraps each new connection with a context that has the current certificates."""
+    """An SSL context that reloads its certificates for each new connection."""
 
     def __new__(cls, _: Callable[[], ssl.SSLContext]) -> Self:
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)

@@ -56,11 +56,12 @@ _ESCAPE: Final = ", or percent-encode it in the URL if it is intended"
 
 
 class StoreUrl:
-    """A parsed store URL. Raises `ValueError`; does not connect.
+    """A parsed store URL. The constructor does not connect, and raises `ValueError` for an invalid URL.
 
-    ``address`` is the path, or the URL as the driver takes it, **including the password**. ``options`` are the options
-    that the driver does not take. ``flags`` are options from the command line, ``None`` if they were not given.
-    ``password`` reads ``password_file``, if the URL has one.
+    ``address`` is the path, or the URL to pass to the driver, **including the password**.
+    ``options`` holds the options that are not passed to the driver.
+    ``password`` is a function that reads ``password_file``, or ``None``.
+    ``flags`` are options from the command line. Those that were not given are ``None``.
     """
 
     def __init__(self, text: str, kind: str | None = None, **flags: str | None) -> None:
@@ -83,7 +84,6 @@ class StoreUrl:
         self.address = self.current_address() if path else self.address + self._query
 
     def current_address(self) -> str:
-        """Return ``address`` with the password that ``password_file`` contains now."""
         assert self._parts is not None
         assert self.password is not None
         scheme, user, _, place, _ = self._parts.groups("")
@@ -97,7 +97,7 @@ class StoreUrl:
         return bucket, prefix.strip("/")
 
     def _take_options(self, query: str) -> dict[str, str]:
-        """Fill `options`, and return the driver's pairs unchanged: each driver decodes them differently."""
+        """Fill `options`, and return the driver's parameters undecoded, since each driver decodes them differently."""
         own = _OPTIONS[self.kind].split()
         if re.search(rf"[?;,#\s]({'|'.join(own)})=", query):  # the option would be parsed as part of the previous value
             raise ValueError("malformed store URL: separate options with &")
@@ -170,7 +170,7 @@ def _check(text: str, kind: str) -> None:
     if kind in ("file", "sqlite"):
         name, path = text.partition("?")[0].rpartition("/")[2], Path(_split(text, kind)[0])
         intended = re.sub(r"\s[#;].*", "", path.name).strip()
-        # Accept any name that exists, unless an earlier release may have created it by mistake next to the real store.
+        # Accept an existing path, unless it looks like a mistyped copy that an older version created next to the store.
         if not os.path.exists(path) or (intended != path.name and intended and os.path.exists(path.parent / intended)):  # noqa: PTH110
             check_text(name if "/" in text else re.sub(r"^(file|sqlite):", "", name), "the store URL", _ESCAPE)
     elif kind != "postgres" or "://" in text.partition("=")[0]:  # libpq validates key=value strings itself
@@ -178,7 +178,6 @@ def _check(text: str, kind: str) -> None:
 
 
 def _split(text: str, kind: str) -> tuple[str, str]:
-    """Return the address and the query."""
     if kind == "postgres":  # libpq allows a ? in the password, and key=value strings have no query
         match = re.fullmatch(r"(\w+://(?:[^@/]*@)?+[^?]*)\?(.*)", text)
         return (match[1], match[2]) if match else (text, "")

@@ -28,7 +28,7 @@ DRIVER_OPTIONS: Final = {"max_connections"}.union(
 ) - {"args", "kwargs"}
 _CREDENTIALS: Final = re.compile(r"(?<=://)[^/?]*@|(?<=[?&])(?:username|password)=[^&]*")
 _TIMEOUT: Final = 10.0  # response timeout in seconds
-_CONNECT_TIMEOUT: Final = 5.0  # below the timeout of `zkfence check`, so that it can report the cause
+_CONNECT_TIMEOUT: Final = 5.0  # shorter than the timeout of `zkfence check`, so that it can report the cause
 _SENTINEL_TIMEOUT: Final = 2.0  # short, because the next Sentinel can be tried
 
 
@@ -77,7 +77,7 @@ def connect(address: str, password: Secret | None, options: dict[str, Any], clie
 
 
 def _hosts(address: str, port: int) -> tuple[str, list[tuple[str, int]]]:
-    """Validate the URL. Return it with only its first host, and the list of all hosts."""
+    """Validate the URL, and return a copy that names only the first host, together with the list of all hosts."""
     try:
         parts = urlsplit(address)
         user, at, netlocs = parts.netloc.rpartition("@")
@@ -121,7 +121,7 @@ def _master(
 
 
 class _Credentials(CredentialProvider):
-    """Provides the current password. redis-py requests it for each new connection."""
+    """A credential provider that redis-py queries for the current password on each new connection."""
 
     def __init__(self, user: str | None, password: Secret) -> None:
         self._user, self._password = user, Renewable(password)

@@ -53,13 +53,13 @@ def total_size(manifest: Manifest) -> int:
 def dataset_snapshot(
     resource: str, path: str, token: Token | None, manifest: Manifest, found: Manifest, read: Callable[[str], IO[bytes]]
 ) -> Snapshot:
-    """Return a snapshot after checking the ``found`` files against the manifest, since a late task can modify them."""
+    """Check the ``found`` files against the manifest and return a snapshot. A straggling task may have changed them."""
     advice = "Wait for all tasks before leaving the stage() block, and commit a new version"
     if damaged := [name for name, entry in manifest.items() if name not in found or found[name].size != entry.size]:
         raise StoreFailed(
             resource, f"{resource!r}: {_summarize(damaged)} in {path} changed or disappeared after the commit. {advice}"
         )
-    # Only warn: restoring a backup also changes tags, as does a retried task that writes the same bytes.
+    # Only warn, because restoring a backup or rewriting the same bytes also changes the ETag or modification time.
     if late := [name for name, entry in found.items() if manifest.get(name) != entry]:
         message = f"{resource!r}: {_summarize(late)} in {path} appeared or changed after the commit. {advice}"
         warnings.warn(message, RuntimeWarning, stacklevel=4)

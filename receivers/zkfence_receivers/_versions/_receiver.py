@@ -39,7 +39,7 @@ class VersionedReceiver(Receiver):
         return Dataset(_Datasets(self).claim(resource, grant), self._begin_dataset)
 
     def sweep(self, resource: str) -> int:
-        """Remove expired versions and what earlier holders left uncommitted. Returns the number of versions removed.
+        """Remove expired versions and data that earlier holders never committed, and return how many were removed.
 
         Writers do this automatically; call it for resources that are no longer written. It needs no lock and is safe
         at any time, except during `Receiver.reset_mark`. If a deletion fails, it removes the other versions and then
@@ -80,7 +80,7 @@ class VersionedReceiver(Receiver):
 
     @abstractmethod
     def _versions(self, resource: str, *, staged: bool) -> Versions:
-        """Return the resource's versions. ``staged`` includes unfinished uploads, which need more permissions."""
+        """Return the resource's versions. Pass ``staged`` to list unfinished uploads, which needs more permissions."""
 
     @abstractmethod
     def _stored_names(self) -> list[str]:
@@ -91,7 +91,7 @@ class VersionedReceiver(Receiver):
 
     @property
     def _can_stream(self) -> bool:
-        """False if a subclass overrides `perform`, for example to encrypt, and therefore needs the actual bytes."""
+        """Whether data can be streamed. A subclass that overrides `perform`, e.g. to encrypt, needs all the bytes."""
         return type(self).perform is VersionedReceiver.perform
 
     def _read_stream(self, request: Request) -> IO[bytes] | None:

@@ -1,7 +1,7 @@
 """Garbage collection of expired and abandoned versions, shared by file and object stores.
 
-A sweep lists all versions, because listings have no reliable order. If many remain, it records its time in the store,
-and all writers skip sweeps for a tenth of the retention. By then, about a tenth of the versions have expired.
+A sweep lists all versions, because listings have no reliable order. If many versions remain, the sweep records its time
+in the store, and all writers skip sweeps for a tenth of the retention period, in which about a tenth of them expire.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _BATCH: Final = 500
 
 
 def new_version(stamp: Stamp) -> str:
-    """A unique name that starts with the writer's token."""
+    """Return a unique version name that starts with the writer's token."""
     return f"{stamp.token:019d}-{stamp.op or 0:016d}-{secrets.token_hex(8)}"
 
 
@@ -48,12 +48,12 @@ class Versions(ABC):
     def find(self) -> dict[str, float | None]:
         """Return all versions, each with the time at which it was replaced.
 
-        Every replaced version has a time, the current one may have one, and an uncommitted one has ``None``.
+        The time is ``None`` for an uncommitted version, and may or may not be set for the current one.
         """
 
     @abstractmethod
     def remove(self, names: list[str], *, bounded: bool) -> int:
-        """Remove these versions, and return how many still existed. A failure is raised after trying the others."""
+        """Remove these versions, and return how many existed. If one fails, try the others before raising."""
 
     @abstractmethod
     def last_sweep(self) -> bytes | None:
@@ -69,11 +69,12 @@ class Versions(ABC):
             return True
 
     def sweep(self, now: float, retention: float, *, bounded: bool = False) -> int:
-        """Remove abandoned and expired versions. With ``bounded``, leave part of a large backlog for later.
+        """Remove abandoned and expired versions. If ``bounded`` is true, leave part of a large backlog for later.
 
         A version can never become current again if its token is below the mark (marks only rise), or if it has been
-        committed once. The state is read *before* the listing, so that the listing has the final time of every version
-        replaced until then, and *after* it, because a listed version may have been committed in between.
+        committed once. The current version is read *before* the listing, so that the listing has the final time of
+        every version replaced until then. It is read again *after* the listing, because a listed version may have been
+        committed in between.
         """
         mark, current = self.current()
         if mark is None:

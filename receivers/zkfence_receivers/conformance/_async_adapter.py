@@ -17,8 +17,6 @@ T = TypeVar("T")
 
 
 class LoopThread:
-    """An event loop running in a dedicated thread."""
-
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._serve, name="zkfence-conformance-loop", daemon=True)
@@ -75,8 +73,6 @@ class BlockingReceiver(Receiver):
 
 
 class BlockingHandle(Handle):
-    """Runs each call to an asyncio handle on ``loop``."""
-
     def __init__(self, handle: aio.Handle, loop: LoopThread) -> None:
         self._handle = handle
         self._loop = loop
@@ -110,5 +106,4 @@ def open_blocking(open_one: Callable[[], Opened]) -> Receiver:
 
 
 def unwrap(receiver: Receiver) -> AnyReceiver:
-    """Return the receiver that the harness opened, without its blocking adapter."""
     return receiver.receiver if isinstance(receiver, BlockingReceiver) else receiver

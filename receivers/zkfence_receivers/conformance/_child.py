@@ -47,7 +47,6 @@ class Child:
             self._stdin.close()
 
     def wait_until_ready(self) -> None:
-        """Wait until the child has opened its receiver."""
         if self._stdout.readline() != b'"ready"\n':
             raise AssertionError("a child process could not open a receiver; see its standard error for the cause")
 
@@ -60,13 +59,12 @@ class Child:
         return (json.loads(line) for line in self._stdout if line.endswith(b"\n"))
 
     def kill(self) -> None:
-        """Kill the child with SIGKILL and wait for it to exit."""
         self._process.kill()
         self._process.wait()
 
 
 def _modules(opener: Callable[[], Opened]) -> dict[str, str]:
-    """Map the modules that ``opener`` needs to their files, since pytest's module names may not be importable."""
+    """Return the file of each module that ``opener`` needs, because pytest's module names may not be importable."""
     parts: list[object] = [opener]
     for part in parts:
         if isinstance(part, partial):

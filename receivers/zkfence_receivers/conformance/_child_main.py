@@ -20,7 +20,6 @@ from ._load import race, run_writer, token_source
 
 
 def main() -> None:
-    """Open a receiver, report readiness, wait for the start signal and run the task."""
     stdin = sys.stdin.buffer
     _import(pickle.load(stdin))  # noqa: S301  # sent by the parent process
     opener, task, arguments = pickle.loads(pickle.load(stdin))  # noqa: S301

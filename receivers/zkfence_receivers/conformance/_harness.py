@@ -15,7 +15,7 @@ from ..words import Mark, Stamp
 AnyReceiver = _blocking.Receiver | aio.Receiver
 Opened = AnyReceiver | Coroutine[Any, Any, AnyReceiver]
 
-# The optional hooks, each with the property that remains unproven if it is missing.
+# The optional hooks, each mapped to the property that cannot be tested without it.
 HOOKS: Final[Mapping[str, str]] = {
     "change": "that native transactions and pipelines are fenced like writes",
     "corrupt_mark": "that an unreadable mark blocks all requests",

@@ -27,7 +27,7 @@ _SITE_PACKAGES: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("plat
 # Standard library modules that can access a store through files, sockets or databases.
 _IO_MODULES: Final = frozenset({"_io", "_socket", "_sqlite3", "_ssl", "fcntl", "mmap", "posix", "select", "sqlite3"})
 _WAIT_LIMITS: Final = (0.01, 0.25)  # minimum and maximum seconds to wait for the other client, which may be blocked
-_MAX_WAIT: Final = 5.0  # upper limit if the other client is runnable but the machine is overloaded
+_MAX_WAIT: Final = 5.0  # upper limit on that wait while the other client is runnable, as on an overloaded machine
 _THREADS: Final = Path("/proc/self/task")
 
 
@@ -40,7 +40,6 @@ def _is_receiver_code(file: str) -> bool:
 
 
 def _may_access_store(function: Any) -> bool:
-    """Return whether a C function may perform I/O on the store."""
     module = getattr(function, "__module__", None) or type(getattr(function, "__self__", None)).__module__
     root = module.partition(".")[0]
     return root in _IO_MODULES or root not in sys.stdlib_module_names

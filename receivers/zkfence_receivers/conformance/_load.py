@@ -39,7 +39,7 @@ class Event:
 
 
 def race(store: Receiver, resource: str, seed: int, seconds: float) -> list[Event]:
-    """Send requests with random tokens from a window that rises over time, each from a different holder.
+    """Send writes and claims, each from a different holder. Tokens are random within a range that rises over time.
 
     On a busy machine, continue past ``seconds`` until the first write is accepted.
     """
@@ -70,7 +70,7 @@ def race(store: Receiver, resource: str, seed: int, seconds: float) -> list[Even
 
 
 def stale_acceptances(accepted: Iterable[Event]) -> list[Event]:
-    """Return the requests that were accepted although they started after one with a higher token had succeeded."""
+    """Return the accepted requests that started after a request with a higher token had already succeeded."""
     late = []
     highest = 0
     returns = iter(sorted(accepted, key=lambda event: event.returned))
@@ -85,7 +85,7 @@ def stale_acceptances(accepted: Iterable[Event]) -> list[Event]:
 
 
 def unjustified_rejections(events: Iterable[Event]) -> list[Event]:
-    """Return the rejections whose mark was missing, below the request's token, or not yet sent by any client."""
+    """Return the rejections that reported no mark, a mark below the request's token, or a token not sent yet."""
     sent: dict[int, float] = {}
     for event in events:
         sent[event.token] = min(event.invoked, sent.get(event.token, event.invoked))
@@ -100,7 +100,6 @@ def unjustified_rejections(events: Iterable[Event]) -> list[Event]:
 
 
 def check_race(events: list[Event], mark: Mark | None, data: bytes | None) -> None:
-    """Assert that the recorded requests, the final mark and the final data are consistent with fencing."""
     accepted = [event for event in events if event.outcome == "accepted"]
     unknown = [event for event in events if event.outcome == "unknown"]
     writes = [event for event in accepted if event.write]
@@ -116,7 +115,7 @@ def check_race(events: list[Event], mark: Mark | None, data: bytes | None) -> No
 
 
 class Acknowledged:
-    """The highest claim and the last write, as (token, op), that a store has acknowledged."""
+    """The highest token and the last write that a store has acknowledged. A write is recorded as (token, op)."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

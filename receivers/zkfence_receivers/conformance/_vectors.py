@@ -19,8 +19,6 @@ INVALID_TOKENS: Final[list[str]] = _TABLE["invalid_tokens"]
 
 @dataclass(frozen=True, slots=True)
 class Vector:
-    """One test case for the admission rule."""
-
     name: str
     mark: Mark | None
     data_present: bool
@@ -86,7 +84,6 @@ class History:
     requests: list[Request]
 
     def replay(self) -> Oracle:
-        """Replay the history and return the resulting state."""
         oracle = Oracle(data=self.planted)
         for request in self.requests:
             oracle.perform(request)
@@ -119,7 +116,7 @@ def _verdict(vector: Vector, start: Oracle) -> Verdict:
 
 
 def _histories(mark: Mark, resource: str) -> Iterator[History]:
-    """Yield candidate histories: an older holder's changes, the current holder's last request, an unnumbered write."""
+    """Yield candidate histories made of an older holder's changes, this holder's request and an unnumbered write."""
     first = Stamp(mark.written or Token(1), mark.lock, "guid-of-an-older-one")
     own = Stamp(mark.token, mark.lock, mark.holder, op=mark.op or None)
     unnumbered = replace(own, op=None)

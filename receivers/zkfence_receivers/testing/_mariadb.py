@@ -88,7 +88,7 @@ class LocalMariaDB(UnprivilegedServer):
 
     @property
     def password(self) -> str:
-        """The superuser's password; the superuser is ``root``."""
+        """The password of the superuser, ``root``."""
         return self._password
 
     def connect(self, **options: Any) -> pymysql.Connection[Any]:

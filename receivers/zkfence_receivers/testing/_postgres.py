@@ -101,7 +101,7 @@ class LocalPostgres(UnprivilegedServer):
 
     @property
     def password(self) -> str:
-        """The superuser's password; the superuser is ``postgres``."""
+        """The password of the superuser, ``postgres``."""
         return self._password
 
     def connect(self, **options: Any) -> psycopg.Connection[tuple[Any, ...]]:
@@ -142,7 +142,7 @@ class LocalPostgres(UnprivilegedServer):
         return self.folder / "data"
 
     def _is_ready(self, pid: int) -> bool:
-        """Check the state in ``postmaster.pid``, and also its PID, because a killed server leaves a stale file."""
+        """Check the state in ``postmaster.pid``. Check the PID too, because a killed server leaves a stale file."""
         try:
             lines = (self._data / "postmaster.pid").read_text().splitlines()
         except FileNotFoundError:

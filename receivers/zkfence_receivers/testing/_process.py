@@ -65,8 +65,6 @@ done
 
 
 class ProcessState(enum.Enum):
-    """The state of a server process."""
-
     RUNNING = "running"
     PAUSED = "paused"
     EXITED = "exited"
@@ -114,7 +112,7 @@ class ServerProcess:
     def state(self) -> ProcessState:
         """The current state. Polls the process to detect an unexpected exit."""
         if os.getpid() != self._owner:
-            # A fork is not the server's parent, so poll() would report an exit and the PID file would be removed.
+            # A forked child is not the server's parent. Its poll() would report an exit and remove the PID file.
             raise ServerFailed(f"{self.name} belongs to process {self._owner}: a forked child cannot control it")
         if self._popen is not None and self._popen.poll() is not None:
             self._mark_exited()
@@ -127,7 +125,6 @@ class ServerProcess:
 
     @property
     def pid(self) -> int:
-        """The process ID. Raises `ServerFailed` if the process is not running."""
         return self._running_popen().pid
 
     def start(self, command: Sequence[str | Path]) -> None:
@@ -210,7 +207,6 @@ class ServerProcess:
         self._mark_exited()
 
     def log_tail(self) -> str:
-        """Return the last lines logged since the most recent start."""
         with self.log.open("rb") as log:
             log.seek(self._log_start)
             return b"\n".join(log.read().splitlines()[-_TAIL_LINES:]).decode(errors="replace")
@@ -273,7 +269,6 @@ class Workspace:
         _open_workspaces.add(self)
 
     def add(self, process: ServerProcess) -> None:
-        """Register ``process`` to be killed when the workspace is closed."""
         self._processes.append(process)
 
     def close(self) -> None:
@@ -317,14 +312,11 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """An operating system user to run a server as."""
-
     name: str
     uid: int
     gid: int
 
     def popen_options(self) -> dict[str, Any]:
-        """Return the `subprocess` arguments that run a command as this user, without supplementary groups."""
         return {"user": self.uid, "group": self.gid, "extra_groups": []}
 
 

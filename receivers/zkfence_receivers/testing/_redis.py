@@ -285,7 +285,6 @@ class LocalRedisSentinel:
 
 
 def find_redis_server(executable: str | os.PathLike[str] | None = None) -> str:
-    """Return the path of the Redis or Valkey binary. Raises `ServerNotFound`."""
     requested = executable or variable(EXECUTABLE_VARIABLE)
     for name in [requested] if requested else ["redis-server", "valkey-server"]:
         if path := shutil.which(name):

@@ -69,7 +69,6 @@ class LocalObjectStore(LocalServer):
         return client
 
     def _is_ready(self, pid: int) -> bool:
-        """Return whether the server can store and read an object."""
         del pid
         # Write a non-empty object and read it back: SeaweedFS accepts empty objects before it has loaded its volumes.
         # moto lets anonymous clients create an object, but responds with 403 if they replace or read it.
@@ -180,7 +179,6 @@ class LocalMoto(LocalObjectStore):
 
 
 def find_weed(executable: str | os.PathLike[str] | None = None) -> str:
-    """Return the path of the SeaweedFS binary. Raises `ServerNotFound`."""
     requested = executable or variable(EXECUTABLE_VARIABLE)
     if path := shutil.which(requested or "weed"):
         return path

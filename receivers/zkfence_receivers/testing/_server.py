@@ -152,7 +152,7 @@ class LocalServer(ABC):
 
 
 class UnprivilegedServer(LocalServer):
-    """A server that cannot run as root. For root, it runs as ``user``, by default ``postgres`` or ``nobody``."""
+    """A server that cannot run as root. If the caller is root, it runs as ``user``, ``postgres`` or ``nobody``."""
 
     def __init__(self, user: str | None) -> None:
         super().__init__()
@@ -167,7 +167,7 @@ class UnprivilegedServer(LocalServer):
         return ServerProcess(workspace, self._kind.lower(), user=self._user, **signals)
 
     def _write_secret(self, name: str, text: str) -> Path:
-        """Write a file that only the server's user can read into the server's directory."""
+        """Create a file in the server's directory that only the server's user can read."""
         file = self.folder / name
         file.touch(0o600)
         file.write_text(text)
@@ -206,7 +206,6 @@ def free_ports(count: int) -> list[int]:
 
 
 def with_free_ports(start: Callable[[], T]) -> T:
-    """Call ``start``, which uses `free_ports`, and retry if one of its ports was already in use."""
     for _ in range(_ATTEMPTS - 1):
         try:
             return start()

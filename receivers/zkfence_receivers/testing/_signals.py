@@ -35,7 +35,6 @@ def thaw(pid: int) -> None:
 
 
 def children_of(pid: int) -> list[int]:
-    """Return the PIDs of the process's direct children."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # no /proc, or the process has just exited
         tasks = list(Path(f"/proc/{pid}/task").iterdir())
         return [int(child) for task in tasks for child in (task / "children").read_text().split()]
@@ -45,7 +44,6 @@ def children_of(pid: int) -> list[int]:
 
 
 def has_exited(pid: int) -> bool:
-    """Return whether the process no longer exists or is a zombie."""
     return _thread_states(pid) <= _EXITED
 
 
@@ -62,7 +60,6 @@ def _thread_states(pid: int) -> set[str]:
 
 
 def _state(task: Path) -> str | None:
-    """Return the state code of one thread, or ``None`` if it has exited."""
     try:
         # The format is "pid (name) state ...", and the name may contain parentheses.
         return (task / "stat").read_text(errors="replace").rpartition(")")[2].split()[0]

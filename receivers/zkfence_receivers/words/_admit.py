@@ -67,8 +67,10 @@ _REFUSALS: dict[Verdict, type[Refused]] = {
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The result of `admit`. ``mark`` is the mark to store: the new one if the request was admitted, otherwise the
-    current one. It is ``None`` for a read of an unclaimed resource.
+    """The result of `admit`.
+
+    ``mark`` is the new mark if the request was admitted, and the current mark otherwise. It is ``None`` for a read of
+    an unclaimed resource.
     """
 
     verdict: Verdict
@@ -139,7 +141,7 @@ def admit(
 
 
 def _admit_unmarked(stamp: Stamp, action: Action, digest: str, floor: Token) -> Decision:
-    """Apply the rule under a floor. The mark may have been retired, so assume that every lower token has written."""
+    """Decide for an unmarked resource with a floor. A mark may have been retired, so assume all lower tokens wrote."""
     if stamp.token < floor:
         return Decision(Verdict.STALE_TOKEN, None)
     decision = admit(None, stamp, action, digest)
@@ -149,7 +151,7 @@ def _admit_unmarked(stamp: Stamp, action: Action, digest: str, floor: Token) -> 
 
 
 def _admit_reader(mark: Mark | None, stamp: Stamp, action: Action) -> Decision:
-    """Apply the rule for readers, which only a newer write makes stale. A newer claim alone does not."""
+    """Decide for a reader. A newer write makes a reader stale, but a newer claim alone does not."""
     if action not in CLAIMS and action is not Action.READ:
         return Decision(Verdict.READ_ONLY, mark)
     if mark is not None and mark.written is not None and stamp.token < mark.written:

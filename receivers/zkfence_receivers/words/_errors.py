@@ -52,8 +52,8 @@ if not TYPE_CHECKING:
         return getattr(import_module("._refusals", __package__), name)
 
 
-# When this thread or task last learned that it is a stale holder, in monotonic seconds. An ORM session that has not
-# been rolled back since may contain the rejected work.
+# The monotonic time at which this thread or task last learned that it is a stale holder. An ORM session that has not
+# been rolled back since then may still contain the rejected changes.
 last_rejection: Final = ContextVar("zkfence_last_rejection", default=-math.inf)
 
 
@@ -88,7 +88,7 @@ def _accepting_message(init: Callable[..., None]) -> Callable[..., None]:
             return
         with suppress(TypeError, AttributeError):  # the constructor does not take a single string
             init(self, text)
-            # A name or path, unlike a complete message, does not end with the advice that the constructor appends.
+            # The text is a name unless it already ends with the advice that the constructor appends to messages.
             if str(self) == text or not text.endswith(str(self)[-30:]):
                 return
         self.args = args
@@ -126,8 +126,10 @@ class ReceiverError(ZkfenceError):
 
 
 class MarkCorrupt(ReceiverError):
-    """The mark is unreadable, which blocks all requests until an operator repairs it, or older than an acknowledged
-    claim, which blocks this holder. ``reason`` gives the cause and ``advice`` the remedy.
+    """The resource's mark is unreadable, or is older than a claim that the store had acknowledged.
+
+    An unreadable mark blocks all requests until an operator repairs it. An outdated mark blocks only the holder that
+    made the claim. ``reason`` gives the cause and ``advice`` the remedy.
     """
 
     def __init__(

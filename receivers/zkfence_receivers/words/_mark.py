@@ -22,8 +22,8 @@ class Mark:
     """The durable high-water mark of one resource.
 
     ``token`` is the highest token that has claimed or written, and never decreases. ``written`` is the token of the
-    last accepted write, or ``None``; under a floor it starts just below the floor, because a retired mark may have
-    recorded a write. ``lock`` is the lock that the resource is bound to.
+    last accepted write, or ``None``. If the store has a floor, ``written`` starts just below it, because a retired mark
+    may have recorded a write. ``lock`` is the lock that the resource is bound to.
 
     ``holder``, ``op``, ``digest`` and ``reply`` describe the last request with ``token``. ``op`` is 0 before the first
     numbered request. ``reply`` is ``None`` if it exceeded 256 bytes.
@@ -38,7 +38,7 @@ class Mark:
     reply: bytes | None = b""
 
     def reading(self) -> Stamp:
-        """Return a read stamp for the mark's holder, even if an old mark's names exceed the length limit."""
+        """Return a read stamp for the mark's holder. Lengths are not validated, as old marks may exceed the limit."""
         stamp = Stamp(self.token, mode=Mode.READ)
         object.__setattr__(stamp, "lock", self.lock)
         object.__setattr__(stamp, "holder", self.holder)

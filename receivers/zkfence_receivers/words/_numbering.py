@@ -9,8 +9,8 @@ from typing import Final
 from ._errors import InvalidStamp, ReceiverError
 from ._stamp import Stamp
 
-# The stamp format has no field for a range, so the number itself identifies one: a multiple of RANGE that is too high
-# for a client that counts 1, 2, 3 to reach.
+# A stamp has no field for a reserved range of numbers. Instead, a range starts at a multiple of RANGE that is too high
+# for a client to reach by counting up from 1.
 RANGE: Final = 10**6
 _FIRST_RANGE: Final = 10**12
 
@@ -29,7 +29,7 @@ def _advance(first: Stamp, requests: int) -> Stamp:
 
 
 class RequestCounter:
-    """A request counter that numbers every attempt, so that a delayed failed request cannot overwrite a later one."""
+    """A counter that gives every attempt a new number, so that a delayed attempt cannot overwrite a later request."""
 
     def __init__(self, first: Stamp) -> None:
         self._first = first
@@ -92,7 +92,7 @@ class CallCounter:
         self._is_changing = True
         if self._succeeded == 0 or _starts_range(self._first):
             return _advance(self._first, self._succeeded)
-        # The next number may belong to the client's next call, so only the first change can detect a retry.
+        # The next number may belong to the client's next call, so only the first change is numbered and deduplicated.
         if self.replayed_on is not None:
             raise ReceiverError(
                 self.replayed_on,

@@ -1,4 +1,4 @@
-"""Errors for a request that was rejected, was already applied or has an unknown outcome. See `_errors` for all."""
+"""Errors for a request that was rejected, was already applied or has an unknown outcome. `_errors` has the tree."""
 
 from __future__ import annotations
 
@@ -263,7 +263,7 @@ class OutcomeUnknown(ReceiverError):
     def __init__(
         self, resource: str, stamp: Stamp, reason: str, *, claiming: bool = False, block: bool = False
     ) -> None:
-        """``block`` marks a transaction block, which cannot be resent."""
+        """Pass ``block=True`` if the request was a transaction block, which cannot be resent."""
         if block:
             what, advice = "the block", "check whether its changes were committed before you retry"
         elif claiming:

@@ -19,7 +19,7 @@ MAX_OP: Final = 2**53 - 1  # the largest integer that is exact as a double, and 
 _KEYS: Final = frozenset({"v", "token", "lock", "holder", "mode", "op"})
 _HEADER: Final = "Fencing-"
 _ALTERNATIVE_HEADER: Final = "X-Fencing-"  # an alternative prefix that other implementations use
-_MAX_FIELD_BYTES: Final = 1024  # for the lock and the holder, which are copied into every mark and error
+_MAX_FIELD_BYTES: Final = 1024  # limit for the lock and holder fields, which are copied into every mark and error
 _OP: Final = re.compile(r"[1-9][0-9]{0,15}", re.ASCII)
 
 

@@ -24,8 +24,8 @@ class Stamps:
     def __init__(self, first: Stamp, check: Callable[[], None] = lambda: None, *, of_call: bool = False) -> None:
         """``first`` is the stamp of the first request. ``check`` raises if the grant is known to be invalid.
 
-        With ``of_call``, the counter serves one endpoint call, which may move between threads. Its claim has no number,
-        and a failed change leaves its number to the next attempt.
+        If ``of_call`` is true, the counter serves one call to a web endpoint, which may move between threads. The claim
+        then has no number, and the number of a failed change is reused for the next attempt.
         """
         self._first = first
         self._counter = RequestCounter(first)
@@ -45,11 +45,10 @@ class Stamps:
 
     @property
     def turn(self) -> threading.RLock | CallCounter:
-        """The request lock. Take the stamp and send the request inside ``with stamps.turn:``, so that requests cannot
-        be reordered and rejected.
+        """The lock that keeps this grant's requests in order. Hold it while taking a stamp and sending the request.
 
-        Read this property for every request: it calls `check_turn`. For a grant it returns a plain lock, so ``with`` is
-        signal-safe. Tasks use ``_receiver_async.turn_of``.
+        Read this property for every request, because it calls `check_turn`. For a grant it returns a plain lock, so
+        ``with`` is signal-safe. Tasks use ``_receiver_async.turn_of`` instead.
         """
         self.check_turn()
         return self._turn
@@ -57,7 +56,7 @@ class Stamps:
     def check_turn(self) -> None:
         """Raise `TurnHeld` if this thread holds the request lock, or if `check_task` raises.
 
-        Call it before reads in a store where an open transaction would block them.
+        Call this before a read in a store where the holder's open transaction would block the read.
         """
         self.check_task()
         # _is_owned() is private, but threading.Condition relies on it too.
@@ -80,7 +79,7 @@ class Stamps:
             if self._call:
                 self._call.succeed()
         finally:
-            turn.stamps = None  # tasks started inside the block keep a copy of the context
+            turn.stamps = None  # needed because tasks started inside the block keep a copy of the context
             _task_holds.set(before)
 
     def take(self) -> Stamp:
@@ -112,7 +111,7 @@ class Stamps:
 
 
 class _TaskHold:
-    """A task's hold on a request lock. ``stamps`` is set to ``None`` when it is released."""
+    """A record that a task holds a request lock. ``stamps`` becomes ``None`` when the lock is released."""
 
     __slots__ = ("stamps",)
 
@@ -157,7 +156,7 @@ def stamps_at(store: object, grant: Claimant | Stamp, resource: str) -> Stamps:
     """Like `stamps_of`, but an endpoint call that claims a resource twice in one store gets the same counter."""
     stamps = stamps_of(grant, resource)
     if isinstance(grant, StampedClaimant) and grant._of_call:
-        # The entry references the store so that its id is not reused.
+        # Keep a reference to the store, so that its id() is not reused.
         _, stamps = grant._claims.setdefault((id(store), resource), (store, stamps))
     return stamps
 

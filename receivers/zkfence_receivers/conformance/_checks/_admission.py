@@ -23,7 +23,7 @@ class AdmissionChecks(Checks):
     """A receiver must reach the same verdict as `admit` for every request."""
 
     seeds: ClassVar[range] = range(8)
-    """The number of random histories to test, each with 60 requests."""
+    """The seeds of the random histories to test. Each history has 60 requests."""
 
     def test_the_shared_table(self, bench: Bench) -> None:
         self._check_vectors(bench, change=False)

@@ -45,16 +45,13 @@ class Bench:
         return self._receivers.enter_context(open_blocking(self.harness.open))
 
     def renew(self) -> None:
-        """Replace ``store`` with a new receiver. Needed after a restart, which invalidates an in-process store's
-        receiver.
-        """
+        """Replace ``store`` with a new receiver. Restarting an in-process store invalidates the old one."""
         self.store = self.open()
 
     def close(self) -> None:
         self._receivers.close()
 
     def need(self, *hooks: str) -> None:
-        """Skip the test if one of ``hooks`` is missing, or fail if that hook is required."""
         for hook in hooks:
             reason = self.harness.missing(hook)
             if reason is None:
@@ -72,7 +69,6 @@ class Bench:
         return self.store.mark(resource), data
 
     def mark(self, resource: str = "r") -> Mark:
-        """Return the mark, asserting that it exists."""
         mark = self.store.mark(resource)
         assert mark is not None
         return mark
@@ -85,9 +81,7 @@ class Bench:
         return change(unwrap(receiver), request.resource, request.stamp, request.payload) or Reply()
 
     def refused(self, attempts: Sequence[Attempt], error: type[Exception], resource: str = "r") -> None:
-        """Assert that each attempt raises exactly ``error``, with the right attributes, and leaves the store
-        unchanged.
-        """
+        """Assert that each attempt raises exactly ``error``, with the right attributes, and changes nothing."""
         for number, attempt in enumerate(attempts):
             before = self.state(resource)
             with pytest.raises(error) as caught:
@@ -99,7 +93,7 @@ class Bench:
                 assert (caught.value.resource, caught.value.mark) == (resource, before[0])
 
     def every_request(self, grant: Grant, late: Stamp) -> list[Attempt]:
-        """Return a claim and an adoption by ``grant``, and a write and a deletion stamped ``late``, all on ``r``."""
+        """Return four requests on ``r``: a claim and an adoption by ``grant``, a write and a deletion with ``late``."""
         return [
             lambda: self.store.claim("r", grant),
             lambda: self.store.adopt("r", grant),
@@ -109,7 +103,6 @@ class Bench:
 
 
 def check_error(error: BaseException) -> None:
-    """Assert that a zkfence error does not subclass an exception that common libraries retry."""
     if not isinstance(error, ZkfenceError):
         return
     assert not isinstance(error, OSError), "errors must not subclass OSError, which callers retry"

@@ -17,8 +17,6 @@ _NAMES: Final = [
 
 
 class ClaimChecks(Checks):
-    """Basic operations of a single holder."""
-
     def test_a_claimed_resource_is_read_written_and_deleted(self, bench: Bench) -> None:
         handle = bench.store.claim("r", Grant(7))
         assert handle.resource == "r"

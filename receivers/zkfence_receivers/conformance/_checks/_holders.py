@@ -17,8 +17,6 @@ BOUNDARIES: Final = [1, 2, 9, 10, 99, 100, 2**31, 2**32, 10**14, 2**53, 2**53 + 
 
 
 class HolderChecks(Checks):
-    """Requests from holders that compete for one resource."""
-
     def test_a_holder_that_wakes_up_late_is_refused(self, bench: Bench) -> None:
         zombie = bench.store.claim("r", Grant(7))
         zombie.write(b"one")

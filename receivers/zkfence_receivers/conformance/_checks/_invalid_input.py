@@ -23,8 +23,6 @@ _INVALID_TOKEN_VALUES: Final[list[Any]] = [
 
 
 class InputChecks(Checks):
-    """Invalid input must be rejected without changing the store."""
-
     @pytest.mark.parametrize("marked", [False, True], ids=["without a mark", "with a mark"])
     def test_what_is_no_token_is_refused_before_anything_changes(self, bench: Bench, marked: bool) -> None:
         store = bench.store

@@ -266,7 +266,6 @@ def _assert_rejects_stale_tokens(store: Receiver, claimed: int) -> None:
 
 @contextlib.contextmanager
 def _frequent_thread_switches() -> Iterator[None]:
-    """Make the interpreter switch threads as often as possible."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
     try:

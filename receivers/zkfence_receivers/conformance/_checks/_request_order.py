@@ -17,8 +17,6 @@ LARGE, LARGER, OTHER = b"o" * 200_000, b"n" * 300_000, b"m" * 300_000
 
 
 class RequestChecks(Checks):
-    """Ordering and deduplication of one grant's requests."""
-
     def test_the_same_request_delivered_twice_is_applied_once(self, bench: Bench) -> None:
         assert not bench.store.apply_stamped("r", b"one", stamp(7, 1)).duplicate
         state = bench.state()
@@ -72,7 +70,7 @@ class RequestChecks(Checks):
 
     @pytest.mark.parametrize("action", [Action.WRITE, Action.CHANGE])
     def test_a_client_that_was_overtaken_gets_nothing_late_in(self, bench: Bench, action: Action) -> None:
-        """A client may cache its last request, and the store's newer state may resemble it."""
+        """A client that caches its last request must not mistake another client's similar request for its own."""
         if action is Action.CHANGE:
             bench.need("change")
         other = bench.open()

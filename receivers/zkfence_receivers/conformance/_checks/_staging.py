@@ -64,7 +64,7 @@ class StagingChecks(Checks):
         assert (snapshot.token, snapshot.files) == (6, [])
 
 
-# A third-party class may use the names `open` and `snapshot` for something else, so ours are called explicitly.
+# Call the base class's methods explicitly, because a third-party class may use `open` and `snapshot` for other things.
 def _claim(bench: Bench, token: int) -> Handle:
     return Receiver.claim(bench.store, "r", Grant(token))
 
