@@ -12,7 +12,7 @@ from .tools.etcd import NAME, NAMESPACE, describe, kv
 
 
 @pytest.mark.parametrize("stored", sorted(Path(__file__).parent.glob("*/etcd.json")), ids=lambda path: path.parent.name)
-def test_old_holder_blocks_and_successor_gets_higher_token(stored, zkfence_etcd):
+def test_lock_held_by_old_version_is_respected_and_tokens_increase(stored, zkfence_etcd):
     recorded = json.loads(stored.read_text())
     for key, value in recorded["keys"].items():
         kv(zkfence_etcd, "put", key=key, value=value)

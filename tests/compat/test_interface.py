@@ -68,7 +68,7 @@ def test_lock_constructors_accept_recorded_arguments(release: str, current_inter
         assert now[: len(positional)] == positional, name
 
 
-def test_errors_pickled_by_old_release_can_be_loaded(release: str) -> None:
+def test_errors_pickled_by_old_version_can_be_loaded(release: str) -> None:
     loaded = pickle.loads((HERE / release / "errors.pickle").read_bytes())
     now = errors()
     assert {name: type(error) for name, error in loaded.items()} == {name: now[name] for name in loaded}

@@ -1,4 +1,4 @@
-"""Tests that run current workers alongside the workers and commands of earlier releases on one real server."""
+"""Tests that run the current version and an older version against the same ZooKeeper server."""
 
 import subprocess
 import sys
@@ -100,19 +100,19 @@ def test_tokens_increase_when_old_worker_shares_temporary_lock(old, zk, zkfence_
     assert tokens == sorted(set(tokens))
 
 
-def test_tokens_increase_across_old_tidy(old, zk, lock, zkfence_namespace):
+def test_tokens_increase_after_old_version_deletes_idle_lock(old, zk, lock, zkfence_namespace):
     if old.name == "0.1.0":
         pytest.skip("this release has no tidy")
     lose_race_for_epoch(zk, zkfence_namespace)
     before = token_of(lock)
-    old.token(zkfence_namespace, "later")  # lets tidy determine when lock "a" was last used
+    old.token(zkfence_namespace, "later")  # tidy needs a newer lock to determine when "a" was last used
     old.command(zkfence_namespace, "locks", "tidy", "--idle", "0s", "--yes")
     assert not zk.exists(f"{zkfence_namespace}/locks/a")
     assert token_of(lock) > before
 
 
 @pytest.mark.parametrize("who", ["worker", "repair"])
-def test_old_release_takes_over_half_opened_lock(old, zk, lock, zkfence_namespace, monkeypatch, who):
+def test_old_version_acquires_partially_created_lock(old, zk, lock, zkfence_namespace, monkeypatch, who):
     earlier, opening = [], _acquire.opening
 
     def delayed(*arguments):
@@ -128,7 +128,7 @@ def test_old_release_takes_over_half_opened_lock(old, zk, lock, zkfence_namespac
     assert token_of(lock) > max(earlier)
 
 
-def test_old_downgrade_is_not_mistaken_for_release(old, zk, lock, zkfence_namespace):
+def test_downgrade_by_old_version_does_not_unblock_waiting_writer(old, zk, lock, zkfence_namespace):
     if old.name == "0.1.0":
         pytest.skip("this release has no downgrade")
     held = old.do("acquire", zkfence_namespace, "a")
@@ -142,7 +142,9 @@ def test_old_downgrade_is_not_mistaken_for_release(old, zk, lock, zkfence_namesp
         assert waiter.result() > held
 
 
-def test_current_commands_work_under_old_run(old, zkfence_ensemble, zkfence_namespace, tmp_path, monkeypatch):
+def test_current_cli_works_inside_run_command_of_old_version(
+    old, zkfence_ensemble, zkfence_namespace, tmp_path, monkeypatch
+):
     if old.name not in since("0.2.0"):
         pytest.skip("this release does not export the store")
     monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
@@ -152,6 +154,6 @@ def test_current_commands_work_under_old_run(old, zkfence_ensemble, zkfence_name
     outer = [*old.zkfence, "run", "a", "--store", tmp_path, "--"]
     subprocess.run([*outer, *current, "put", "--", "echo", "new"], check=True, timeout=120)
     assert (tmp_path / "a").read_text() == "new\n"
-    # The innermost run can detect the outermost run's lock only through ZKFENCE_RUN_HOLDERS.
+    # Only ZKFENCE_RUN_HOLDERS lets the innermost `zkfence run` detect that the outermost one holds the lock.
     nested = [*outer, *old.zkfence, "run", "b", "--", *current, "run", "a", "--timeout", "1m", "--", "true"]
     assert "WouldDeadlock" in subprocess.run(nested, capture_output=True, text=True, timeout=120, check=False).stderr

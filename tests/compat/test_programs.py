@@ -61,7 +61,9 @@ def test_custom_receiver(run: Run) -> None:
     assert " passed" in run(sys.executable, "-m", "pytest", "-q", "own_receiver.py")
 
 
-def test_commands(run: Run, zkfence_ensemble: LocalEnsemble, zkfence_redis: LocalRedis) -> None:
+def test_shell_script_using_cli_still_works(
+    run: Run, zkfence_ensemble: LocalEnsemble, zkfence_redis: LocalRedis
+) -> None:
     assert run("sh", "commands.sh", zkfence_ensemble.hosts, zkfence_redis.url).endswith("the report\n")
 
 
@@ -78,5 +80,5 @@ def test_leadership_lock_sets_and_outbox(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("configured")
-def test_run_put_get_and_exported_variables(run: Run, zkfence_redis: LocalRedis) -> None:
+def test_backup_script_using_run_put_and_get_still_works(run: Run, zkfence_redis: LocalRedis) -> None:
     assert run("sh", "backup.sh", zkfence_redis.url) == "1\n2\n3\na shard\nadmitted\n"

@@ -13,8 +13,8 @@ import pytest
 from .tools.baselines import RELEASES, TOP, sources_of
 
 PACKAGES = ("zkfence_receivers", "zkfence")
-# These now default to None, which means the configured value. tests/client/test_config.py checks the effective
-# defaults.
+# These parameters now default to None, which selects the configured value. tests/client/test_config.py checks the
+# effective defaults.
 CONFIGURED = {"auth", "check_hostname", "connect_timeout", "namespace", "session_timeout", "tls"}
 
 

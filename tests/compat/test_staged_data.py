@@ -63,7 +63,7 @@ for store in (old.FileReceiver(root, retention=0), objects):
 
 
 @pytest.mark.parametrize("release", [each for each in RELEASES if each not in since("0.2.0")])
-def test_old_release_reads_streams_and_sweep_keeps_live_data(release, tmp_path_factory, zkfence_s3):
+def test_old_version_reads_streams_and_does_not_sweep_live_data(release, tmp_path_factory, zkfence_s3):
     sources = sources_of(release, tmp_path_factory.mktemp("old"))
     with closing(zkfence_s3.client()) as client:
         files, s3 = Files(tmp_path_factory.mktemp("store")), S3(client, zkfence_s3.bucket)
@@ -93,7 +93,7 @@ def test_old_release_reads_streams_and_sweep_keeps_live_data(release, tmp_path_f
 
 
 @pytest.mark.parametrize("release", since("0.2.0"))
-def test_releases_read_replace_sweep_and_fence_each_other(release, tmp_path_factory, zkfence_s3):
+def test_old_and_current_versions_share_streams_and_datasets(release, tmp_path_factory, zkfence_s3):
     sources = sources_of(release, tmp_path_factory.mktemp("old"))
     with closing(zkfence_s3.client()) as client:
         files, s3 = Files(tmp_path_factory.mktemp("store")), S3(client, zkfence_s3.bucket)

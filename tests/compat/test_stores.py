@@ -32,7 +32,7 @@ def store(place: places.Place) -> Iterator[Receiver]:
 
 @pytest.fixture
 def resources(stored: Path) -> dict[str, Any]:
-    """The mark, data and last request of each resource, as read by the release that wrote the store."""
+    """The mark, data and last request of each resource, as reported by the version that created the dump."""
     common, own = inherited(stored.with_name("resources.json")), inherited(stored.with_suffix(".json"))
     return json.loads(common.read_text()) | (json.loads(own.read_text()) if own else {})
 
@@ -81,7 +81,7 @@ def test_stale_token_is_rejected(store: Receiver, resources: dict[str, Any]) -> 
 def test_next_holder_reads_old_data_and_writes(store: Receiver, resources: dict[str, Any]) -> None:
     for name, expected in resources.items():
         mark = Mark.from_json(expected["mark"], name)
-        if name == "forged":  # its mark has the maximum token
+        if name == "forged":  # this resource's mark has the maximum token, so it must be reset first
             mark = store.reset_mark(name, expect=mark.token, to=Token(7), reason="forged")
         now = Stamp(Token(mark.token + 1), mark.lock, "next", op=1)
         assert content_of(store, name, now) == expected["content"], name
@@ -108,6 +108,6 @@ def test_outbox_sends_pending_entries_in_order_with_same_keys(store, stored, mig
     assert box.retry() == len(recorded["failed"])
     box.relay([outbox.Term(20)], lambda entry: sent.append([entry.key, entry.resource, places.text_of(entry.body)]))
 
-    # stable per-resource order
+    # The sort is stable, so this compares the order of entries within each resource.
     assert sorted(sent, key=lambda entry: entry[1]) == sorted(unsent, key=lambda entry: entry[1])
     assert box.failed() == []

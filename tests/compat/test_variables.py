@@ -40,7 +40,10 @@ def set_secret(request, monkeypatch, tmp_path):
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
-    """Start ZooKeeper with mutual TLS, SASL and a certificate for another host. Yield its port and key directory."""
+    """Start ZooKeeper with mutual TLS and SASL, and yield its port and the directory of its keys.
+
+    The server's certificate is deliberately issued for a different host name.
+    """
     directory, authority = tmp_path_factory.mktemp("secured"), trustme.CA()
     server, worker = authority.issue_cert("zookeeper.example"), authority.issue_cert("worker@zkfence.example")
     authority.cert_pem.write_to_path(directory / "ca.pem")
@@ -62,7 +65,7 @@ def secured(tmp_path_factory):
         "fips-mode": "false",
     }
     netty = [str(jar) for name in ("codec", "resolver") if (jar := DEBIAN_JARS / f"netty-{name}.jar").exists()]
-    classpath = ":".join([find_installation().classpath, *netty])  # missing from Debian's manifest
+    classpath = ":".join([find_installation().classpath, *netty])  # Debian's JAR manifest omits these Netty libraries
     options = [f"-Djava.security.auth.login.config={directory / 'jaas'}"]
     with testing.LocalEnsemble(classpath=classpath, config=config, jvm_options=options, durable=False):
         yield port, directory
@@ -78,7 +81,7 @@ def test_every_recorded_variable_is_tested():
     assert {name.removesuffix("_FILE") for name in recorded} - tested <= {"ZKFENCE_UNFENCED", "ZKFENCE_SKIP_MISSING"}
 
 
-def test_zookeeper_settings(secured, set_secret, monkeypatch, zkfence_namespace):
+def test_zookeeper_settings_are_read_from_environment(secured, set_secret, monkeypatch, zkfence_namespace):
     port, directory = secured
     digest = make_digest_acl("app", SECRET, all=True)
     monkeypatch.setenv("ZKFENCE_ZK", f"127.0.0.1:{port}")
@@ -101,7 +104,7 @@ def test_zookeeper_settings(secured, set_secret, monkeypatch, zkfence_namespace)
         assert zk.get(only_sasl)[0] == b"read"
 
 
-def test_connect_timeout(monkeypatch, closed_address):
+def test_connect_timeout_is_read_from_environment(monkeypatch, closed_address):
     monkeypatch.setenv("ZKFENCE_ZK", closed_address)
     monkeypatch.setenv("ZKFENCE_CONNECT_TIMEOUT", "125ms")
     with pytest.raises(zkfence.NotConnected, match=r"0\.125"):
@@ -118,14 +121,14 @@ def sentinel_url():
         yield f"redis://worker@127.0.0.1:{servers.port}/0?{options}"
 
 
-def test_redis_passwords(sentinel_url, set_secret):
+def test_redis_passwords_are_read_from_environment(sentinel_url, set_secret):
     set_secret("ZKFENCE_REDIS_PASSWORD", SECRET)
     set_secret("ZKFENCE_REDIS_SENTINEL_PASSWORD", f"{SECRET}-sentinel")
     with open_receiver(sentinel_url) as store:
         assert store.mark("unused") is None
 
 
-def test_gateway_key(set_secret):
+def test_gateway_key_is_read_from_environment(set_secret):
     set_secret("ZKFENCE_GATEWAY_KEY", wire.KEY)
     with wire.serving(gateway(MemoryReceiver(), key=wire.KEY)) as url, open_receiver(url) as store:
         assert store.claim("report", Stamp(7)).read() is None
@@ -144,7 +147,7 @@ def test_gateway_key(set_secret):
     ],
     ids=lambda each: each if isinstance(each, str) else "",
 )
-def test_server_location_variables(variable, server, monkeypatch, tmp_path):
+def test_server_locations_are_read_from_environment(variable, server, monkeypatch, tmp_path):
     monkeypatch.setenv(variable, str(tmp_path / "missing"))
     with pytest.raises(testing.ServerNotFound), server():
         pass

@@ -73,7 +73,7 @@ def without_reason(reply: Any) -> Any:
     return reply[0] if isinstance(reply, list) and reply[0].startswith(("invalid-", "mark-corrupt")) else reply
 
 
-def test_old_history_can_be_checked(release: Path) -> None:
+def test_checker_reads_history_from_old_version(release: Path) -> None:
     report = check(read_history(release / "history"))
     assert {violation.invariant.value for violation in report.violations} == {"fenced"}
     assert report.counts["acquire", "ok"] == 2

@@ -44,7 +44,7 @@ def test_old_contenders_are_listed_and_block_acquisition(client: zkfence.Client,
     assert [each | before for before, each in zip(recorded["held"], listed, strict=True)] == listed, "and perhaps more"
     assert lock.try_acquire() is None
     for each in recorded["held"]:
-        client.delete(each["path"])  # the processes were killed, but their sessions last a minute
+        client.delete(each["path"])  # the contenders were killed, but their sessions take a minute to expire
     with lock.acquire(timeout=30) as grant:
         assert grant.token > max(each["token"] for each in recorded["held"])
 

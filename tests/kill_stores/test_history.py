@@ -48,7 +48,7 @@ def test_invalid_state_is_reported(expected: Expected, observed: Observed, what:
     assert any(what in violation for violation in violations(expected, observed, lambda: expected))
 
 
-def test_logs_are_read_incrementally_and_partial_lines_deferred(tmp_path: Path) -> None:
+def test_checker_reads_logs_incrementally_and_skips_partial_lines(tmp_path: Path) -> None:
     log, store, history = Log(tmp_path / "a.log"), MemoryReceiver(), History(tmp_path)
     store.claim("one", stamp_of(7, 1))
     log.note(">", 7, 1, "claim", "one")

@@ -1,4 +1,4 @@
-"""The conformance kit fails receivers with one injected defect (``bad_receivers.py``) and passes correct ones.
+"""Check that the conformance kit detects each defective receiver in ``bad_receivers.py`` and accepts correct ones.
 
 ``CAUGHT`` maps each defective receiver to kit tests that must fail for it. Other tests may fail too. A parametrized
 test counts as failed if any of its variants fails.
@@ -96,13 +96,13 @@ CAUGHT: Final[Mapping[str, list[str]]] = {
     "ExcludesThreadsOnly": [PROCESSES],
     "LeaksLock": [KILLED],
 }
-# Correct receivers that run only these tests here. Similar receivers run the full kit.
+# Only the listed tests run for these correct receivers, because similar receivers already run the full kit.
 PASSED: Final[Mapping[str, list[str]]] = {
     "GoodAsync": CAUGHT["TwoStepsAsync"],
     "GoodFileBacked": [PROCESSES, KILLED],
 }
 
-# `make test` runs this sample; `make long` runs all of them.
+# `make test` checks only these defective receivers. `make long` checks all of them.
 SAMPLE: Final = ("ForgetsOnRestart", "DoesNotClaim", "ReappliesDuplicates", "ComparesAsFloats")
 
 Outcomes = Mapping[str, Mapping[str, bool]]
@@ -143,7 +143,7 @@ def run_kit(tests: list[str], directory: Path) -> Outcomes:
     return found
 
 
-def test_kit_fails_sampled_bad_receivers_and_passes_good_receiver(tmp_path: Path) -> None:
+def test_kit_distinguishes_good_receiver_from_sample_of_bad_ones(tmp_path: Path) -> None:
     expected = {(kit, test): kit == "Good" for bad in SAMPLE for test in CAUGHT[bad] for kit in (bad, "Good")}
     found = run_kit([f"{BAD}::Test{kit}::{test}" for kit, test in expected], tmp_path)
     assert {(kit, test): found[kit][test] for kit, test in expected} == expected

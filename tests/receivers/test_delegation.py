@@ -1,4 +1,4 @@
-"""Delegates, stamps and endpoint calls: processes that share a token never lose each other's changes."""
+"""Processes that share a token through delegates, stamps or endpoint calls never lose each other's changes."""
 
 import asyncio
 import pickle
@@ -60,7 +60,7 @@ def database(tmp_path):
 
 @pytest.fixture(params=["grant", "foreign"])
 def calls(request, grant):
-    """Return the headers of three consecutive calls."""
+    """Return the stamp headers of three consecutive endpoint calls."""
     return [(grant.stamp("r") if request.param == "grant" else Stamp(7, op=op)).to_headers() for op in (1, 2, 3)]
 
 
@@ -146,7 +146,7 @@ def test_tasks_sharing_stamp_are_not_treated_as_duplicates(grant, redis_store, d
             change(second)
 
 
-def test_exhausted_stamp_is_rejected(grant, monkeypatch):
+def test_write_fails_when_stamp_runs_out_of_op_numbers(grant, monkeypatch):
     monkeypatch.setattr("zkfence_receivers.words._numbering.RANGE", 2)
     store = MemoryReceiver()
     task = store.claim("r", grant.stamp("r"))
@@ -173,7 +173,7 @@ def test_concurrent_duplicate_calls_commit_once_despite_retry(calls, database):
         insert(first)
 
 
-def test_call_applies_multiple_changes_and_retry_applies_none(calls, redis_store):
+def test_endpoint_call_with_multiple_changes_is_applied_once(calls, redis_store):
     def serve(headers):
         claimant = caller(headers)
         return [increment(redis_store.claim("r", claimant)) for _ in range(2)]

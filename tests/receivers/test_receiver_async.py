@@ -36,7 +36,7 @@ class Grant:
 
 
 class GatedStore(MemoryReceiver):
-    """A store in which a write of ``b"slow"`` blocks its thread until ``leave`` is set."""
+    """A store that blocks any write of ``b"slow"`` until the ``leave`` event is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -105,7 +105,7 @@ def test_request_cancelled_before_start_is_never_sent(gated: GatedStore) -> None
     asyncio.run(main())
 
 
-def test_cancelled_request_that_fails_raises_cancelled_and_unlocks(gated: GatedStore) -> None:
+def test_cancelled_request_releases_lock_even_if_it_fails(gated: GatedStore) -> None:
     def fail(data: bytes) -> None:
         raise StoreFailed("r", "broken")
 
@@ -134,7 +134,7 @@ def test_loop_shutdown_waits_for_running_request(gated: GatedStore) -> None:
         threading.Timer(0.05, gated.leave.set).start()
         assert not task.done()
 
-    asyncio.run(main())  # Cancels the task on exit.
+    asyncio.run(main())  # asyncio.run() cancels the pending task before it returns.
     assert gated._data["r"] == b"slow"
     gated.claim("r", grant).write(b"the turn is free")
 
@@ -172,7 +172,7 @@ def test_rejected_claim_is_diagnosed_outside_event_loop(action: str) -> None:
     asyncio.run(main())
 
 
-def test_only_claims_are_diagnosed() -> None:
+def test_rejected_write_does_not_call_diagnose() -> None:
     async def main() -> None:
         store, grant = aio.in_threads(MemoryReceiver()), DiagnosingGrant(7, regressed)
         handle = await store.claim("r", grant)

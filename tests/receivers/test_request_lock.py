@@ -65,7 +65,7 @@ def test_nested_request_raises_instead_of_deadlocking() -> None:
     assert mark.op == 2, "rejected requests must not consume an op"
 
 
-def test_other_thread_waits_for_block_to_exit() -> None:
+def test_other_thread_waits_for_request_lock() -> None:
     store, grant = MemoryReceiver(), Grant()
     handle = store.claim("r", grant)
     with ThreadPoolExecutor(1) as pool:
@@ -97,7 +97,8 @@ def test_nested_async_request_raises_instead_of_deadlocking() -> None:
             handle.delete,
             lambda: store.claim("r", grant),
             lambda: asyncio.create_task(task_block(grant).__aenter__()),  # type: ignore[arg-type, return-value]
-            lambda: asyncio.wait_for(handle.write(b"wrong"), 60),  # Runs in a separate task before Python 3.12.
+            # Before Python 3.12, wait_for() runs this in a separate task.
+            lambda: asyncio.wait_for(handle.write(b"wrong"), 60),
             lambda: asyncio.gather(handle.delete()),  # type: ignore[return-value]
             lambda: asyncio.to_thread(sync_handle.write, b"wrong"),
         ]
@@ -115,7 +116,7 @@ def test_nested_async_request_raises_instead_of_deadlocking() -> None:
     asyncio.run(main())
 
 
-def test_task_started_in_block_can_write_after_exit() -> None:
+def test_task_started_under_request_lock_can_write_after_release() -> None:
     async def main() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)
@@ -134,7 +135,7 @@ def test_task_started_in_block_can_write_after_exit() -> None:
     asyncio.run(main())
 
 
-def test_other_tasks_wait_for_block_in_fifo_order() -> None:
+def test_tasks_acquire_request_lock_in_fifo_order() -> None:
     async def main() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)
@@ -193,7 +194,7 @@ def test_request_lock_is_shared_across_loops_and_threads() -> None:
     assert mark.op == 63
 
 
-def test_event_loop_inside_sync_block_raises_instead_of_deadlocking() -> None:
+def test_asyncio_run_under_request_lock_raises_instead_of_deadlocking() -> None:
     blocking, grant = MemoryReceiver(), Grant()
     blocking.claim("r", grant)
 
@@ -205,7 +206,7 @@ def test_event_loop_inside_sync_block_raises_instead_of_deadlocking() -> None:
     asyncio.run(claim())
 
 
-def test_task_waiting_for_thread_can_be_cancelled() -> None:
+def test_task_waiting_for_request_lock_can_be_cancelled() -> None:
     async def main() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)

@@ -54,7 +54,7 @@ def retire(store, prefix=PREFIX, floor=FLOOR):
 class Database:
     kind: str
     store: Any
-    constructor: str  # Python expression that creates the receiver in a worker of an earlier release.
+    constructor: str  # Python expression that a worker running an older version evaluates to create the receiver.
     bench: Any = None
 
     def open_via_proxy(self, proxy):
@@ -153,7 +153,7 @@ def test_recreated_mark_rejects_stale_readers(db, mode):
     db.store.claim("r", stamp(5, mode=Mode.READ))
 
 
-def test_floor_vectors(db):
+def test_receiver_matches_floor_test_vectors(db):
     table = json.loads(files("zkfence_receivers").joinpath("admit_vectors.json").read_text("utf-8"))["floor_vectors"]
     unmarked = [each for each in table if each["mark"] is None and not each["data_present"] and each["floor"]]
     assert len(unmarked) > 5
@@ -192,7 +192,7 @@ for request in [
 """
 
 
-def test_floor_is_enforced_for_earlier_release(db, tmp_path):
+def test_floor_is_enforced_for_older_version(db, tmp_path):
     db.store.claim("r", stamp(4))
     assert retire(db.store) == 1
     sources = sources_of("0.2.0", tmp_path)

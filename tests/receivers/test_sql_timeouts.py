@@ -15,7 +15,7 @@ from zkfence_receivers import MySQLReceiver, PostgresReceiver, SqliteReceiver, S
     ("receiver", "scheme"),
     [(PostgresReceiver, "postgresql"), (aio.PostgresReceiver, "postgresql"), (MySQLReceiver, "mysql")],
 )
-def test_timeouts_are_compared_as_durations(receiver, scheme):
+def test_lock_and_idle_timeouts_are_compared_after_parsing(receiver, scheme):
     url = f"{scheme}://app@127.0.0.1/shop"
     receiver(url, lock_timeout="1m", idle_timeout=timedelta(seconds=59))
     for wrong in ("59s", "soon", "inf"):

@@ -1,4 +1,4 @@
-"""Pre-existing data under a name that the receiver would encode raises an error instead of being ignored."""
+"""Receivers raise an error if they find existing data under a resource's unencoded name, instead of ignoring it."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ def test_existing_file_with_unencoded_name_is_reported(tmp_path: Path, name: str
         store.claim("another name", stamp(7))
         old.rename(tmp_path / "aside")
         store.claim(name, stamp(7)).write(b"new")
-        old.write_bytes(b"somebody's")  # Ignored once the resource has a mark.
+        old.write_bytes(b"somebody's")  # This file is ignored now that the resource has a mark.
         assert store.claim(name, stamp(8)).read() == b"new"
 
 
-def test_encoded_name_of_other_resource_is_separate_resource(tmp_path: Path) -> None:
+def test_resource_name_does_not_collide_with_its_encoded_form(tmp_path: Path) -> None:
     with FileReceiver(tmp_path) as store:
         store.claim("é" * 127, stamp(7)).write(b"a long name, which ends in a hash")
         [hashed] = tmp_path.glob("%C3*")
@@ -111,7 +111,7 @@ def test_existing_object_with_unencoded_name_is_reported(zkfence_moto: LocalMoto
         client.close()
 
 
-def test_adopted_object_does_not_block_other_resource(zkfence_moto: LocalMoto, tmp_path: Path) -> None:
+def test_adopted_object_does_not_block_resource_named_like_its_key(zkfence_moto: LocalMoto, tmp_path: Path) -> None:
     prefix = tmp_path.name
     client = zkfence_moto.client()
     try:

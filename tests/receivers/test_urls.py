@@ -64,7 +64,7 @@ def test_path_with_trailing_comment_is_rejected_unless_encoded(tmp_path: Path) -
     open_receiver((tmp_path / "reports # production").as_uri()).close()
 
 
-def test_password_is_literal_except_for_trailing_newline(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_password_is_used_verbatim_except_for_trailing_newline(monkeypatch: pytest.MonkeyPatch) -> None:
     password = "'a ;b'"
     with LocalRedis() as server, server.client() as admin:
         admin.config_set("requirepass", password)

@@ -102,7 +102,7 @@ def decide(mark: Mark | None, request: tuple[Action, bytes, Stamp], *, data: boo
 
 
 @given(st.none() | marks(), requests, st.booleans())
-def test_unadmitted_request_leaves_mark_unchanged(
+def test_request_that_is_not_admitted_leaves_mark_unchanged(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
     verdict, after = decide(mark, request, data=data)
@@ -169,12 +169,12 @@ def test_numbered_change_is_admitted_at_most_once(
 
 
 @given(marks(), requests)
-def test_data_present_is_ignored_if_mark_exists(mark: Mark, request: tuple[Action, bytes, Stamp]) -> None:
+def test_data_present_argument_is_ignored_if_mark_exists(mark: Mark, request: tuple[Action, bytes, Stamp]) -> None:
     assert decide(mark, request, data=True) == decide(mark, request, data=False)
 
 
 @given(st.none() | marks(), requests, st.booleans())
-def test_readers_cannot_write_and_reads_keep_mark(
+def test_readers_cannot_write_and_reads_leave_mark_unchanged(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
     action, payload, stamp = request

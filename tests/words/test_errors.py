@@ -76,11 +76,11 @@ def test_errors_keep_class_and_message_in_celery_json_results(error: ZkfenceErro
     assert not any(getattr(again, name) for name in vars(error)), "attributes are empty, not missing or wrong"
 
 
-def test_single_name_argument_is_not_treated_as_message() -> None:
+def test_lock_name_argument_is_not_mistaken_for_message() -> None:
     assert zkfence.GrantReleased("token").lock_name == "token"
 
 
-def test_stale_token_has_both_tokens_and_attributes() -> None:
+def test_stale_token_error_exposes_both_tokens() -> None:
     error = receivers.StaleToken("report-7", STAMP, MARK)
     assert "1.41" in str(error)
     assert "1.42" in str(error)
@@ -98,7 +98,11 @@ def test_receiver_errors_name_their_resource() -> None:
 
 
 def test_outcome_unknown_gives_safe_retry_advice() -> None:
-    """Resending a claim's stamp with a payload would be a write. An unnumbered change would be applied twice."""
+    """The message must not suggest an unsafe retry.
+
+    Resending a claim's stamp with a payload would perform a write, and resending an unnumbered change could apply it
+    twice.
+    """
     counted = receivers.OutcomeUnknown("r", STAMP, "timeout")
     claim = receivers.OutcomeUnknown("r", STAMP, "timeout", claiming=True)
     foreign = receivers.OutcomeUnknown("r", Stamp(Token(7)), "timeout")

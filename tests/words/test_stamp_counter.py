@@ -84,8 +84,8 @@ def test_op_of_failed_request_is_not_reused() -> None:
     assert mark.op == 3
 
 
-def test_expired_grant_fails_without_waiting_for_turn_lock() -> None:
-    """In a forked child, the thread that holds the turn lock does not exist and would never release it."""
+def test_expired_grant_fails_without_waiting_for_request_lock() -> None:
+    """In a forked child, the thread that holds the request lock does not exist and would never release it."""
     stamps = Stamps(Stamp(Token(7), op=1), lambda: (_ for _ in ()).throw(RuntimeError("over")))
 
     class Grant:
@@ -96,7 +96,7 @@ def test_expired_grant_fails_without_waiting_for_turn_lock() -> None:
         MemoryReceiver().claim("r", Grant())
 
 
-def test_max_op_is_last_usable_op() -> None:
+def test_taking_op_beyond_max_op_raises() -> None:
     stamps = Stamps(Stamp(Token(7), op=MAX_OP))
     assert stamps.take().op == MAX_OP
     with pytest.raises(InvalidStamp):
@@ -116,11 +116,11 @@ def test_expired_grant_consumes_no_op() -> None:
     for take in (stamps.take, stamps.claiming, stamps._reserve, stamps.reading):
         with pytest.raises(RuntimeError, match="over"):
             take()
-    expired = False  # revalidate the grant to read the counter
+    expired = False  # make the grant valid again, so that the counter can be checked
     assert stamps.take().op == 2
 
 
-def test_bare_stamp_continues_numbering_and_claims_once() -> None:
+def test_claim_with_stamp_continues_its_numbering_and_cannot_be_repeated() -> None:
     store = MemoryReceiver()
     stamp = Stamp(Token(7), "n/l", "h", Mode.WRITE, 5)
     report = store.claim("report", stamp)

@@ -21,10 +21,11 @@ _DEFAULT: Final = re.compile(r"default: ([^;\]]*)")
 
 
 def commands(*words: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the name and interface of the command ``words`` and of all its subcommands.
+    """Yield the name and interface of the given command and of all its subcommands.
 
-    ``arguments`` lists whether each positional argument is required. ``options`` maps every option name to its metavar
-    (``TOKEN``, ``<file|redis>``, or empty for a flag), whether it is required, and its default.
+    In each interface, ``arguments`` has one boolean per positional argument, which is true if the argument is required.
+    ``options`` maps each option name to its metavar (``TOKEN``, ``<file|redis>``, or empty for a flag), whether it is
+    required, and its default.
     """
     sections = {
         heading: [_entry(each) for each in _ENTRY.findall(text)] for heading, text in _SECTION.findall(_help(words))

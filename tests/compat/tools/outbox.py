@@ -1,4 +1,4 @@
-"""An outbox with entries in every state: sent, waiting for a retry, dead-lettered, blocked behind those, and new."""
+"""A sample outbox with entries in every state: sent, awaiting a retry, dead-lettered, blocked by a failure, and new."""
 
 from contextlib import nullcontext
 

@@ -66,7 +66,7 @@ def commit(place: Staging, dataset: Any, files: dict[str, bytes], **options: Any
 
 
 def current(store: Any, resource: str) -> dict[str, Any] | None:
-    """Return the resource's snapshot as JSON data. The file of a single resource has an empty name."""
+    """Return the resource's snapshot as JSON data. If the resource is not a dataset, its only file is named ``""``."""
     snapshot = store.snapshot(resource)
     if snapshot is None:
         return None
@@ -140,7 +140,8 @@ def _file(path: Path) -> dict[str, Any]:
     attributes = {name: text_of(os.getxattr(path, name)) for name in os.listxattr(path) if name.startswith("user.")}
     content = None if path.is_dir() else text_of(path.read_bytes())
     status = path.stat()
-    modified = {"modified": status.st_mtime_ns} if content is not None else {}  # recorded in dataset manifests
+    # Dataset manifests record modification times, so the dump must preserve them.
+    modified = {"modified": status.st_mtime_ns} if content is not None else {}
     return {"content": content, "attributes": attributes, "mode": status.st_mode & 0o777, **modified}
 
 

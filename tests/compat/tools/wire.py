@@ -52,7 +52,7 @@ CALLS = [
     ("adopt", "write", "4294967304 12 6 ns/elsewhere guid-c", ""),
     ("read", "read+", "4294967309 10 6 ns/reports guid-d", ""),
 ]
-"""Redis function calls as sent from other languages: action, mode, sender, op with digest, and payload."""
+"""Raw Redis function calls, as other languages send them. Each is (action, mode, sender, op and digest, payload)."""
 
 
 def call(client: redis.Redis) -> list[Any]:

@@ -14,7 +14,8 @@ from . import places
 from .write_stores import BINARY, FORGED, LOCK, LONG_NAME, ODD_NAME, all_places, dies_at, stamp
 
 NAMES: Final = ("plain", "sales/2026 100%", "a%20b", ODD_NAME, LONG_NAME[:-10])
-_KINDS: Final = ("files", "files-sidecars", "s3", "etags")  # Google gets the same objects as "etags"
+# Google Cloud Storage is omitted, because it stores the same objects as "etags".
+_KINDS: Final = ("files", "files-sidecars", "s3", "etags")
 _PARTS: Final = ("_SUCCESS", "city=New%20York/part 0.csv", "ä.csv")
 _REPLACED_AT: Final = 1_700_000_000 * 10**9  # in the past on every machine that runs the tests
 
@@ -29,7 +30,7 @@ def _stream(store: Any, resource: str, data: bytes, holder: int) -> None:
 
 
 def _fill(place: places.Staging, store: Any, stragglers: ExitStack) -> dict[str, dict[str, str]]:
-    """Populate the store. Return each resource with the files that a reader of its replaced version was given."""
+    """Populate the store. Return a mapping from each resource to the files of its replaced version."""
     retained: dict[str, dict[str, str]] = {}
 
     def retain(resource: str) -> None:
@@ -41,7 +42,7 @@ def _fill(place: places.Staging, store: Any, stragglers: ExitStack) -> dict[str,
         _stream(store, stream, b"replaced", 0)
         retain(stream)
         _stream(store, stream, b"current", 1)
-        store.snapshot(stream)  # on files, this links the current version too
+        store.snapshot(stream)  # in a file store, taking a snapshot also links the current version
         places.commit(place, store.claim_dataset(dataset, stamp(0)), _version("replaced"))
         retain(dataset)
         places.commit(place, store.claim_dataset(dataset, stamp(1)), _version("current"))
@@ -64,7 +65,7 @@ def _fill(place: places.Staging, store: Any, stragglers: ExitStack) -> dict[str,
 
 
 def _interrupt(place: places.Files) -> list[str]:
-    """Crash a dataset commit before each of its renames and removals in turn. Return the dataset names."""
+    """Crash one dataset commit at each rename or removal step, and return the names of the datasets."""
     names = []
 
     def commit(holder: int, data: bytes) -> None:

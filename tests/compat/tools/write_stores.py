@@ -95,7 +95,7 @@ def populate_folders(log: RequestLog, store: FileReceiver) -> None:
 
 
 def interrupt(log: RequestLog, open_store: Callable[[], FileReceiver]) -> None:
-    """Crash each kind of request before each of its renames and removals in turn."""
+    """Crash each kind of request once at each of its rename and removal steps."""
     folder: dict[str, bytes | None] = {"a": b"new", "b": None, "c": b"new"}
     kinds: dict[str, tuple[Any, Callable[[FileReceiver, str, Stamp], object]]] = {
         "write": (b"new", lambda store, name, by: store.apply_stamped(name, b"new", by)),
@@ -118,8 +118,9 @@ def interrupt(log: RequestLog, open_store: Callable[[], FileReceiver]) -> None:
 
 
 def dies_at(step: int, work: Callable[[], object]) -> bool:
-    """Run ``work`` in a child process that exits before its ``step``-th rename or removal. Return whether it got
-    that far.
+    """Run ``work`` in a child process that exits just before its ``step``-th rename or removal.
+
+    Return ``True`` if the child exited at that step, or ``False`` if it finished first.
     """
     child = os.fork()
     if child == 0:

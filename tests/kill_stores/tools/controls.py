@@ -1,4 +1,4 @@
-"""Stores with fsync disabled, as negative controls. A power loss test that they pass proves nothing."""
+"""Stores with fsync disabled, used as negative controls. A valid power loss test must fail for them."""
 
 from __future__ import annotations
 

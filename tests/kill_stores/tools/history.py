@@ -65,9 +65,9 @@ class Expected:
 
     token: int = 0  # highest acknowledged token
     changed: Number = (0, 0)  # last acknowledged write or deletion
-    deletions: set[Number] = field(default_factory=set)  # sent, whether or not acknowledged
-    writes: set[Number] = field(default_factory=set)  # sent, whether or not acknowledged
-    batches: set[Number] = field(default_factory=set)  # acknowledged only
+    deletions: set[Number] = field(default_factory=set)  # deletions that were sent, acknowledged or not
+    writes: set[Number] = field(default_factory=set)  # writes that were sent, acknowledged or not
+    batches: set[Number] = field(default_factory=set)  # batches that were acknowledged
 
 
 class History:
@@ -76,7 +76,7 @@ class History:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.count: Counter[str] = Counter()
-        self.by_writer: Counter[str] = Counter()  # acknowledgement counts
+        self.by_writer: Counter[str] = Counter()  # number of acknowledgements per writer
         self._expected: dict[str, Expected] = {}
         self._read: Counter[Path] = Counter()
 
@@ -133,8 +133,9 @@ def observe(store: Receiver, resource: str, timeout: float) -> Observed:
 
 
 def _retry(attempt: Callable[[], T], timeout: float, *transient: type[ReceiverError]) -> T:
-    """Call ``attempt``, retrying transient errors until the timeout. Parts of a restarted store may still be
-    starting.
+    """Call ``attempt`` and retry transient errors until the timeout.
+
+    Some components of a restarted store may not be ready yet.
     """
     deadline = time.monotonic() + timeout
     while True:
@@ -147,8 +148,10 @@ def _retry(attempt: Callable[[], T], timeout: float, *transient: type[ReceiverEr
 
 
 def violations(expected: Expected, observed: Observed, sent_later: Callable[[], Expected]) -> Iterator[str]:
-    """Yield the violations in ``observed``, which was read after ``expected``. ``sent_later`` returns the latest logged
-    state.
+    """Yield each way in which the observed state contradicts the expected state.
+
+    ``observed`` must have been read after ``expected``. ``sent_later`` returns the latest logged state, which includes
+    requests sent in the meantime.
     """
     if expected.token and (observed.mark is None or observed.mark.token < expected.token):
         yield f"the mark is {observed.mark}, below the acknowledged token {expected.token}"
@@ -192,7 +195,7 @@ def check(
             wrong = [f"it cannot be read: {error}"]
         found += [f"{resource}: {what}" for what in wrong]
         batches |= history.read()[resource].batches
-    kept = journal()  # must be read after the acknowledgements
+    kept = journal()  # read the journal last, so that it includes every acknowledged batch
     if kept is not None and (lost := batches - kept):
         found.append(f"{len(lost)} acknowledged batches are lost: {sorted(lost)[:3]}")
     return found

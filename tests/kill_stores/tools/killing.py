@@ -103,7 +103,10 @@ class Writers:
             process.send_signal(signal.SIGCONT)
 
     def kill(self, limit: int | None = None) -> None:
-        """Kill ``limit`` writers, or all. Signal them all before waiting, because they can block each other."""
+        """Kill up to ``limit`` writers (all by default).
+
+        All of them are signaled before the first wait, because they can block each other.
+        """
         victims = dict(list(self._processes.items())[:limit])
         for process in victims.values():
             process.send_signal(signal.SIGKILL)
@@ -117,8 +120,8 @@ def kill_repeatedly(
 ) -> Outcome:
     """Kill the store ``kills`` times and return the results. A violation does not stop the run.
 
-    With ``freezing``, the writers are paused from each kill until the check, so that new writes cannot mask a loss.
-    Otherwise they keep running, as in production.
+    If ``freezing`` is true, the writers are paused from each kill until the check, so that new writes cannot mask a
+    loss. Otherwise they keep running, as in production.
     """
     rng = random.Random(seed)
     outcome = Outcome(name)

@@ -36,7 +36,7 @@ class OwnS3Client(S3Receiver):
             region_name="us-east-1",
             config=Config(s3={"addressing_style": "path"}, connect_timeout=10, read_timeout=10),
         )
-        super().__init__(self._client, bucket, durability="asserted")  # other tests cover the probe
+        super().__init__(self._client, bucket, durability="asserted")  # skip the store probe, tested separately
 
     def close(self) -> None:
         self._client.close()

@@ -139,7 +139,8 @@ class TestFilesWithSidecars(Variant):
 class TestFolders(Variant):
     stops = 24
     required = HOOKS.keys() - FolderHarness.lacks.keys()
-    # These tests compare entire marks, but here a mark holds the digest of a batch. TestFiles covers the same rule.
+    # These tests compare entire marks, which differ here because a folder's mark holds the digest of a batch. TestFiles
+    # covers the same rule.
     test_the_shared_table = None  # type: ignore[assignment]
     test_random_requests_of_several_holders_are_judged_by_the_rule = None  # type: ignore[assignment]
 

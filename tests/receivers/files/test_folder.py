@@ -117,7 +117,7 @@ def test_exception_discards_batch(store: FileReceiver) -> None:
     assert (job.names(), job.read("a"), store.mark("job")) == (["a"], b"old", mark)
 
 
-def test_batch_requires_single_with_block(store: FileReceiver) -> None:
+def test_batch_must_be_used_as_context_manager_exactly_once(store: FileReceiver) -> None:
     job = store.claim_folder("job", stamp(7))
     batch = job.batch()
     with pytest.raises(RuntimeError):
@@ -241,7 +241,7 @@ def test_claim_folder_rejects_existing_file(store: FileReceiver, root: Path) -> 
     assert (root / "job").read_bytes() == b"before"
 
 
-def test_listing_skips_foreign_file_names(store: FileReceiver, root: Path) -> None:
+def test_listing_skips_entries_not_created_by_receiver(store: FileReceiver, root: Path) -> None:
     job = store.claim_folder("job", stamp(7))
     job.write("a", b"x")
     for name in (".hidden", "with space", "100%"):

@@ -20,7 +20,7 @@ def apply_fs_group(volume: Path) -> None:
 
 
 @pytest.mark.parametrize(("file_mode", "private_mode"), [(0o600, 0o700), (0o640, 0o710)])
-def test_new_pod_revokes_group_write_while_old_pod_runs(root, file_mode, private_mode):
+def test_new_pod_removes_group_write_permission_without_breaking_old_pod(root, file_mode, private_mode):
     with FileReceiver(root, file_mode=file_mode) as old:
         report = old.claim("report", Grant(1))
         report.write(b"one")

@@ -90,7 +90,7 @@ def test_non_regular_file_is_rejected_and_left_unchanged(
 def test_first_claim_rejects_non_regular_file(
     store: FileReceiver, victim: Path, plant: Callable[[Path, Path], None]
 ) -> None:
-    for which in ("lock", "data", "mark", "temp"):  # lock first, because any attempt creates the lock file
+    for which in ("lock", "data", "mark", "temp"):  # Test the lock file first, because every claim attempt creates it.
         place = path_of(store, which)
         plant(place, victim)
         with pytest.raises(UnsafeStore):

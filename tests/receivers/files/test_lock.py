@@ -268,7 +268,7 @@ def test_receiver_fails_after_store_directory_is_replaced(tmp_path: Path, what: 
         assert (root / "report").read_bytes() == (root / "folder" / "a").read_bytes() == b"one"
 
 
-def test_interrupted_write_is_synced_before_duplicate_reply(
+def test_interrupted_write_is_fsynced_before_retry_is_acknowledged(
     store: FileReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a crash between the rename and the directory fsync, the data is visible but not yet durable."""

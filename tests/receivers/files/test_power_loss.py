@@ -196,8 +196,9 @@ class Scenario:
         return [(Mark(stamp.token, None if mark is None else mark.written, stamp.lock, stamp.holder), data)]
 
     def _check_foreign_data(self, layout: Layout, acked: int, header: bytes | None) -> None:
-        """Check that a file created externally after an acknowledged delete is unfenced, even if it is a copy of the
-        deleted file.
+        """Check that a file created externally after an acknowledged delete is treated as unfenced.
+
+        This must hold even if the file is a copy of the deleted one.
         """
         deleted = [file for number, file in self.deleted.items() if number < acked]
         for file in (File(FOREIGN), *deleted):

@@ -297,7 +297,7 @@ def test_invalid_resource_name_is_rejected(store: FileReceiver, root: Path, wron
     assert tree(root) == before
 
 
-def test_mark_of_another_resource_is_rejected(store: FileReceiver, root: Path) -> None:
+def test_mark_file_of_another_resource_raises_mark_corrupt(store: FileReceiver, root: Path) -> None:
     store.claim("one", stamp(7)).write(b"one")
     ours = root / ".zkfence"
     (ours / "one.mark").rename(ours / "two.mark")
@@ -381,7 +381,7 @@ def test_restored_copy_of_deleted_data_is_unfenced(store: FileReceiver, root: Pa
     assert store.adopt("report", stamp(9)).read() == b"one"
 
 
-def test_missing_tag_does_not_lower_mark(tmp_path: Path) -> None:
+def test_missing_xattr_does_not_lower_mark(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         store.apply_stamped("report", b"one", stamp(7))  # write without a prior claim
@@ -396,8 +396,8 @@ def test_missing_tag_does_not_lower_mark(tmp_path: Path) -> None:
         assert store.adopt("report", stamp(7, 3)).read() == b"one"
 
 
-def test_missing_sidecar_requires_adoption_with_newer_token(tmp_path: Path) -> None:
-    """The short xattr tag stores the token but not its holder."""
+def test_missing_sidecar_file_requires_adoption_with_newer_token(tmp_path: Path) -> None:
+    """The extended attribute stores only a short form of the mark, which has the token but not the holder."""
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         report = store.claim("report", stamp(7))
@@ -438,7 +438,7 @@ def test_outdated_sidecar_does_not_lower_mark(tmp_path: Path) -> None:
         assert store.claim("report", stamp(9)).read() == b"two"
 
 
-def test_write_tag_fits_in_inode(tmp_path: Path) -> None:
+def test_xattr_is_small_enough_to_fit_in_inode(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         path = tmp_path / "store" / "report"
@@ -450,7 +450,7 @@ def test_write_tag_fits_in_inode(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("tag", [b"\x03" + bytes(63), b"\x02" + bytes(62), b"\x02" + bytes(64), b"\x02" + b"\xff" * 56])
-def test_unknown_tag_format_raises_mark_corrupt(tmp_path: Path, tag: bytes) -> None:
+def test_unknown_xattr_format_raises_mark_corrupt(tmp_path: Path, tag: bytes) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         report = store.claim("report", stamp(7))
@@ -476,7 +476,7 @@ def test_write_without_claim_also_updates_sidecar(tmp_path: Path) -> None:
             store.apply_stamped("report", b"late", Stamp(8, op=1))
 
 
-def test_tagged_copy_of_another_resource_is_unfenced(tmp_path: Path) -> None:
+def test_file_copied_from_another_resource_is_unfenced(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         store.claim("one", stamp(7)).write(b"one")
@@ -525,7 +525,7 @@ def test_invalid_sidecar_field_raises_mark_corrupt(store: FileReceiver, root: Pa
         store.claim("report", stamp(9))
 
 
-def test_unreadable_tag_raises_mark_corrupt(tmp_path: Path) -> None:
+def test_unreadable_xattr_raises_mark_corrupt(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         store.claim("report", stamp(7)).write(b"one")

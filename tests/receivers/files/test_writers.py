@@ -33,7 +33,7 @@ def writers() -> ModuleType:
 
 
 def check_order(outcomes: Outcomes) -> None:
-    """Assert that no request was accepted if it started after an accepted request with a higher token had returned."""
+    """Assert that once a request has been accepted, no request that starts later with a lower token is accepted."""
     accepted = [outcome for outcome in outcomes if outcome[2]]
     by_return = sorted(accepted, key=lambda outcome: outcome[4])
     highest = returned = 0
@@ -64,7 +64,7 @@ def test_check_order_detects_violation() -> None:
 
 
 @pytest.mark.long  # test_conformance.py has a shorter version with fewer processes
-def test_fifty_processes_never_get_stale_token_accepted(keeping: Keeping, tmp_path: Path) -> None:
+def test_stale_tokens_are_rejected_with_fifty_concurrent_processes(keeping: Keeping, tmp_path: Path) -> None:
     root = str(tmp_path / "store")
     run = subprocess.run(
         [sys.executable, str(SCRIPT), "race", root, keeping],
@@ -78,7 +78,9 @@ def test_fifty_processes_never_get_stale_token_accepted(keeping: Keeping, tmp_pa
         check_final_state(store, [tuple(outcome) for outcome in json.loads(run.stdout)])  # type: ignore[misc]
 
 
-def test_fifty_threads_never_get_stale_token_accepted(keeping: Keeping, tmp_path: Path, writers: ModuleType) -> None:
+def test_stale_tokens_are_rejected_with_fifty_concurrent_threads(
+    keeping: Keeping, tmp_path: Path, writers: ModuleType
+) -> None:
     with writers.open_store(str(tmp_path / "store"), keeping) as store:
         outcomes: Outcomes = []
         start = threading.Barrier(writers.WRITERS)

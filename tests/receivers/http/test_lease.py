@@ -47,7 +47,7 @@ def gated(is_current: Any, store: MemoryReceiver | None = None) -> Iterator[Http
 
 
 @pytest.mark.parametrize("ending", ["release", "end of the session"])
-def test_lost_lease_is_rejected_without_newer_claim(
+def test_write_after_lease_loss_is_rejected_even_without_newer_claim(
     ending: str, zk: zkfence.Client, is_current: IsCurrent, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     store = MemoryReceiver()

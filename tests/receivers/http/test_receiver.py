@@ -288,7 +288,7 @@ def test_invalid_url_error_hides_password(url: str) -> None:
     assert "cret" not in str(caught.value)
 
 
-def test_key_with_trailing_newline_error_hides_key() -> None:
+def test_invalid_key_error_does_not_leak_key() -> None:
     with pytest.raises(ValueError, match="whitespace") as caught:
         HttpReceiver("http://gateway", key="s3cret\n")
     assert "s3cret" not in str(caught.value)

@@ -80,7 +80,7 @@ def test_marker_files_do_not_count_as_data(backend, store, dataset):
         commit(backend, dataset, {"_SUCCESS": b"", name: b""})
 
 
-def test_resource_cannot_switch_between_dataset_and_value(store, dataset):
+def test_dataset_and_plain_resource_cannot_share_name(store, dataset):
     store.claim("single", Grant(5))
     for claim, name in (store.claim, "sales"), (store.adopt, "sales"), (store.claim_dataset, "single"):
         with pytest.raises(ReceiverError, match="use claim"):
@@ -108,7 +108,7 @@ def test_paths_need_no_escaping_for_any_resource_name(backend, store, name):
 
 
 @pytest.mark.parametrize("name", ["sales", "eu/sales"])
-def test_kept_path_is_valid_until_version_is_removed(backend, store, name):
+def test_keep_path_location_is_valid_until_version_is_removed(backend, store, name):
     dataset, sweeper = store.claim_dataset(name, Grant(5)), backend.open(retention=0)
     with dataset.stage(keep_path=True) as stage:
         backend.put(f"{stage.path}/a", b"old")
@@ -124,7 +124,7 @@ def test_kept_path_is_valid_until_version_is_removed(backend, store, name):
 
 
 @on_files
-def test_encoded_name_works_without_hard_links(backend, store):
+def test_dataset_name_with_slash_works_without_hard_links(backend, store):
     with mock.patch("os.link", side_effect=PermissionError):
         commit(backend, store.claim_dataset("eu/sales", Grant(5)), OLD)
     assert contents(store.snapshot("eu/sales")) == OLD
@@ -162,7 +162,8 @@ def test_file_open_for_writing_prevents_commit(store, dataset):
         ExitStack() as stragglers,
         pytest.raises(StoreFailed, match="part"),
         dataset.stage() as stage,
-        Path(stage.path, "part").open("wb") as file,  # Closed here before the commit, but still open in the child.
+        # The file is closed here before the commit, but the child process still has it open.
+        Path(stage.path, "part").open("wb") as file,
     ):
         stragglers.enter_context(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=file))
     assert contents(store.snapshot("sales")) == OLD
@@ -188,7 +189,7 @@ def test_object_at_stage_path_prevents_commit(backend, store, dataset):
 
 
 @pytest.mark.parametrize("backend", ["xattr", "s3", "obstore"], indirect=True)
-def test_late_write_to_kept_path_is_detected(backend, store, dataset):
+def test_write_after_commit_with_keep_path_is_detected(backend, store, dataset):
     stage = commit(backend, dataset, OLD, keep_path=True)
     backend.put(f"{stage.path}/extra", b"late")
     with pytest.warns(RuntimeWarning, match="extra"):

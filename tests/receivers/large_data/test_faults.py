@@ -74,7 +74,7 @@ def publish(backend, store, form, token, data):
     ],
     indirect=["backend"],
 )
-def test_outcome_is_accurate_for_failure_at_any_syscall(backend, form, monkeypatch):
+def test_reported_outcome_is_correct_when_any_syscall_fails(backend, form, monkeypatch):
     def failing(call):
         def wrapper(*arguments, **options):
             if next(calls) >= step:

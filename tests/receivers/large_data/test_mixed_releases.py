@@ -22,7 +22,7 @@ with store.claim_dataset("eu/sales", old.Stamp(6)).stage() as stage:
 
 
 @pytest.mark.parametrize("keep_path", [False, True])
-def test_releases_read_replace_and_sweep_each_others_versions(tmp_path_factory, keep_path):
+def test_old_and_current_workers_read_and_sweep_each_others_datasets(tmp_path_factory, keep_path):
     sources, backend = sources_of("0.2.0", tmp_path_factory.mktemp("old")), Files(tmp_path_factory.mktemp("store"))
     with backend.open(retention=0) as store:
         commit(backend, store.claim_dataset("eu/sales", Stamp(5)), {"a": b"first"}, keep_path=keep_path)

@@ -83,7 +83,7 @@ def test_suppressed_seek_error_prevents_commit(buffered, mode, call):
     assert buffered.read() == b"old"
 
 
-def test_capability_probe_does_not_prevent_commit(buffered):
+def test_checking_for_seek_support_does_not_prevent_commit(buffered):
     with buffered.open("wb") as file:
         file.write(b"new")
         for probe in (lambda: file.seek(3), lambda: file.seek(0, os.SEEK_END), file.truncate, file.read):
@@ -92,7 +92,7 @@ def test_capability_probe_does_not_prevent_commit(buffered):
     assert buffered.read() == b"new"
 
 
-def test_probe_mishandled_by_extension_module_is_reported(buffered):
+def test_seek_error_masked_by_extension_module_is_reraised(buffered):
     with pytest.raises(io.UnsupportedOperation, match=r"w\+b"), buffered.open("wb") as file:
         with suppress(OSError):
             file.seek(0, os.SEEK_END)

@@ -99,7 +99,7 @@ def test_text_stream_writes_byte_order_mark_of_encoding(handle, encoding):
     assert handle.read() == "café".encode(encoding)
 
 
-def test_close_by_wrapper_neither_commits_nor_aborts(backend, handle):
+def test_closing_text_wrapper_does_not_commit_or_abort_stream(backend, handle):
     with suppress(KeyboardInterrupt), handle.open("wb") as file, io.TextIOWrapper(file) as text:
         file.write(LARGE)
         raise KeyboardInterrupt
@@ -140,7 +140,7 @@ def test_stream_swept_by_successor_raises_stale_token(backend, store, handle):
     assert (handle.read(), backend.versions()) == (b"old", 1)
 
 
-def test_size_limit_fails_early_and_prevents_commit_if_suppressed():
+def test_oversized_write_prevents_commit_even_if_error_is_suppressed():
     with (
         serving(gateway(MemoryReceiver(), key="k" * 32, max_bytes=2**20)) as url,
         HttpReceiver(url, key="k" * 32) as store,

@@ -77,7 +77,7 @@ def listed(monkeypatch):
 
 @in_memory
 @pytest.mark.parametrize(("form", "new_grants"), [("stream", False), ("write", True)])
-def test_storage_and_listing_cost_are_bounded_with_reversed_listings(backend, clock, listed, form, new_grants):
+def test_sweep_cost_is_bounded_when_listings_are_in_descending_order(backend, clock, listed, form, new_grants):
     store, retained, commits, snapshots = backend.open(retention=6000), 600, 800, []
     for number in range(commits):
         snapshots.append(publish(backend, store, form, stamp(5 + number * new_grants, None)))
@@ -124,7 +124,7 @@ def test_abandoned_stage_is_removed_immediately_on_full_disk(backend, store, clo
 @pytest.mark.parametrize("form", ["write", "dataset"])
 @pytest.mark.parametrize("token", [5, 6])
 @pytest.mark.parametrize("moment", ["before", "after"])
-def test_versions_replaced_before_or_after_listing_are_retained(backend, store, monkeypatch, form, token, moment):
+def test_versions_replaced_while_sweep_is_running_are_retained(backend, store, monkeypatch, form, token, moment):
     snapshots = [publish(backend, store, form, stamp(5, None))]
     if isinstance(backend, Obstore):  # Simulate an old writer that recorded the replacement but never committed.
         marker = f"{store._keys('r').replaced}{snapshots[0].path.rpartition('/')[2]}.1"
@@ -210,7 +210,7 @@ def test_hierarchical_namespace_directories_are_removed(monkeypatch):
     assert (store.sweep("r"), backend.versions(), directories) == (0, 1, own)
 
 
-def test_undeletable_directory_markers_do_not_slow_commits_or_hide_abandoned_stages():
+def test_undeletable_directory_markers_do_not_affect_commits_or_cleanup():
     with google() as server:
         backend, requests, costs = Obstore(server.store()), [], []
         server.interceptor = requests.append

@@ -44,7 +44,7 @@ def test_burst_reuses_at_most_max_connections(bench, open_store, opened):
     assert (len(opened), bench.numbers) == (6, [*range(30)])
 
 
-def test_connection_can_alternate_between_requests_and_blocks(bench, open_store, opened):
+def test_connection_is_reused_for_requests_and_transactions(bench, open_store, opened):
     store = open_store(max_connections=1)
     handle = store.claim("r", Grant(7))
     with handle.transaction():

@@ -14,7 +14,7 @@ from .tools.bench import add
 
 @pytest.mark.parametrize("driver", [pymysql.Connection, MySQLdb.connect])
 @pytest.mark.parametrize("end", [None, "commit()", "BEGIN", "COMMIT AND CHAIN"])
-def test_stale_token_is_raised_only_if_commit_was_impossible(bench, driver, end):
+def test_disconnect_raises_stale_token_only_if_nothing_could_have_committed(bench, driver, end):
     server = bench.server
     options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
     store = bench.open(lambda: driver(**options, database=bench.database))

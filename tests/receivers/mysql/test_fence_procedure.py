@@ -37,8 +37,9 @@ def caller(bench, store):
 
 
 def outcome(connection, resource, text):
-    """Call the procedure and return its error number, or 0. Commit even on failure, like a caller that ignores
-    errors.
+    """Call the procedure and return its error number, or 0 on success.
+
+    The transaction is committed even on failure, to simulate a caller that ignores errors.
     """
     try:
         run(connection, CALL, resource, text)
@@ -194,7 +195,7 @@ def test_racing_callers_commit_in_token_order(bench, store):
 
 
 @pytest.mark.parametrize("exists", [False, True])
-def test_snapshot_older_than_last_commit_is_rejected(bench, store, caller, exists):
+def test_fence_fails_if_snapshot_predates_latest_claim(bench, store, caller, exists):
     if exists:
         store.claim("r", Grant(6))
     run(caller, "SELECT * FROM numbers")
@@ -227,7 +228,7 @@ def test_zkfence_end_restores_session_timeouts(caller):
         assert run(caller, timeouts) == before
 
 
-def test_caller_waits_for_block_after_implicit_commit(bench):
+def test_fence_waits_for_transaction_block_even_after_implicit_commit(bench):
     database = f"{bench.database}%é`"  # The database name is part of the GET_LOCK name.
     quoted = f"`{database}``"
     bench.sql(f"CREATE DATABASE {quoted}")

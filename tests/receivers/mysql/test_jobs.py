@@ -81,7 +81,7 @@ def test_marks_rows_and_outbox_entries_commit_atomically(bench):
 
 def test_transaction_matches_admission_vectors(bench):
     store = bench.open()
-    # The upsert only handles marks with written == token, so cover those too.
+    # The upsert applies only to marks where written == token, so add a variant of each vector with such a mark.
     written = [replace(each, mark=replace(each.mark, written=each.mark.token)) for each in VECTORS if each.mark]
     for number, vector in enumerate([*VECTORS, *written]):
         name, stamp = str(number), vector.stamp
@@ -161,7 +161,7 @@ def test_deadlock_on_begin_is_retried_and_releases_locks(bench, thread):
         waiting = thread(run, store, grants(7))
         eventually(bench.waiting, "the job waits for the second mark")
         select(other, lock.format("a"))
-        named_lock = f"SHA2('zkfence `{bench.database}` a', 256)"  # The lock name that every worker uses.
+        named_lock = f"SHA2('zkfence `{bench.database}` a', 256)"  # Every worker derives this same lock name.
         assert select(other, f"SELECT GET_LOCK({named_lock}, 30) AND RELEASE_LOCK({named_lock})") == [1]
     waiting.result()
     assert tokens(store) == [7, 7]
@@ -212,7 +212,7 @@ def test_lost_commit_is_resolved(bench, applied):
         outcome = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
         with outcome, store.transaction(grants(7)) as connection:
             add(connection, 1)
-            if applied:  # One remaining mark is enough to resolve the outcome.
+            if applied:  # The outcome can be resolved as long as one of the marks has not been overwritten.
                 proxy.lose_reply("COMMIT", then=lambda: run(bench.open(), "a", Grant(8)))
             else:
                 proxy.lose_request("COMMIT")
@@ -254,11 +254,12 @@ def test_lost_commit_on_different_server_raises_outcome_unknown(bench):
 
 @pytest.mark.parametrize("joined", [False, True])
 @pytest.mark.parametrize("end", ["commit", "error", "rejection", "hidden commit", "delegate"])
-def test_trigger_variable_lists_marks_only_inside_block(bench, end, joined):
+def test_fenced_session_variable_is_set_only_inside_transaction(bench, end, joined):
     opened = []
     store, engine = bench.open(lambda: opened.append(bench.connect()) or opened[-1]), engine_of(bench)
     run(store, "ä", Grant({"rejection": 8, "delegate": 7}.get(end, 6)))
-    grant = stamp(7, op=None) if end == "delegate" else Grant(7)  # A delegate keeps the mark's last op.
+    # A delegate's transaction does not change the op stored in the mark.
+    grant = stamp(7, op=None) if end == "delegate" else Grant(7)
     with engine.connect() as sa_connection:
         with (
             contextlib.suppress(LookupError, StaleToken, TransactionEnded),
@@ -285,7 +286,7 @@ class CountingConnection(pymysql.Connection):
         return super()._execute_command(command, sql)
 
 
-def test_round_trips_without_multi_statements(bench):
+def test_round_trip_counts_with_multi_statements_disabled(bench):
     server = bench.server
     options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
     store = bench.open(lambda: CountingConnection(**options, database=bench.database), idle_timeout=60, lock_timeout=70)

@@ -92,7 +92,7 @@ def test_every_statement_type_requires_fence_for_its_rows(bench, store, tmp_path
             run(connection, "CALL zkfence_end()")
 
 
-def test_block_can_write_but_other_connections_cannot(bench, store):
+def test_only_fenced_connection_can_write_protected_table(bench, store):
     with store.claim("order-1", Grant(7)).transaction() as connection:
         with rejected():
             bench.sql(UPDATE)
@@ -155,7 +155,7 @@ def test_caller_cannot_write_after_ignoring_rejection(bench, caller):
 
 
 @pytest.mark.parametrize("ending", ["ROLLBACK", "end", "newer claim"])
-def test_leftover_stamp_on_connection_is_invalidated(bench, store, caller, ending):
+def test_fence_from_previous_transaction_can_be_invalidated(bench, store, caller, ending):
     fence(caller, "order-1", 7)
     run(caller, "ROLLBACK" if ending == "ROLLBACK" else "COMMIT")
     run(caller, "SELECT * FROM orders")  # This snapshot still contains the old mark.
@@ -167,7 +167,7 @@ def test_leftover_stamp_on_connection_is_invalidated(bench, store, caller, endin
         run(caller, UPDATE)
 
 
-def test_write_with_leftover_stamp_locks_mark(bench, caller):
+def test_write_using_fence_from_previous_transaction_locks_mark_row(bench, caller):
     run(caller, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
     fence(caller, "order-1", 7)
     caller.commit()
@@ -183,7 +183,7 @@ def test_block_cannot_write_after_manual_rollback(bench, store):
             run(connection, UPDATE)
 
 
-def test_generated_key_needs_fence_and_null_key_is_rejected(bench, store, caller):
+def test_insert_with_auto_increment_or_null_key_is_rejected(bench, store, caller):
     fence(caller, "order-0", 7)
     with rejected():
         run(caller, "INSERT INTO orders (n) VALUES (5)")

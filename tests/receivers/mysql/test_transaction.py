@@ -72,7 +72,7 @@ ENDS = {
 
 @pytest.mark.parametrize("continues", [True, False])
 @pytest.mark.parametrize("end", ENDS)
-def test_ended_transaction_is_reported_and_later_writes_are_rejected(bench: Bench, end: str, continues: bool) -> None:
+def test_ending_transaction_early_raises_and_rejects_later_writes(bench: Bench, end: str, continues: bool) -> None:
     statement, committed = ENDS[end]
     store = bench.open()
     handle = store.claim("r", Grant(7))
@@ -84,7 +84,8 @@ def test_ended_transaction_is_reported_and_later_writes_are_rejected(bench: Benc
             add(connection, 2)
             connection.commit()
     assert caught.value.committed is committed
-    stays_writable = continues and statement == "BEGIN" and not bench.is_mariadb  # The next test covers this case.
+    # The next test covers BEGIN on MySQL, after which the connection can still write.
+    stays_writable = continues and statement == "BEGIN" and not bench.is_mariadb
     assert bench.numbers == ([1, 2] if stays_writable else [1] if committed else [])
     with handle.transaction() as connection:
         add(connection, 3)
@@ -149,7 +150,7 @@ def test_suppressed_deadlock_raises_transaction_ended(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("statement", ["COMMIT AND CHAIN", "START TRANSACTION READ WRITE"])
-def test_newer_claim_is_blocked_while_block_can_write(bench: Bench, statement: str) -> None:
+def test_newer_claim_waits_while_old_holder_can_still_write(bench: Bench, statement: str) -> None:
     handle = bench.open(idle_timeout=60, lock_timeout=70).claim("r", Grant(7))
     successor = bench.open(idle_timeout=1, lock_timeout=2)
     with pytest.raises(TransactionEnded), handle.transaction() as connection:
@@ -160,7 +161,7 @@ def test_newer_claim_is_blocked_while_block_can_write(bench: Bench, statement: s
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_waiting_block_sees_previous_commit(bench: Bench, level: Any) -> None:
+def test_waiting_transaction_sees_previous_commit(bench: Bench, level: Any) -> None:
     grant = Grant(7)
     handle, later = bench.open().claim("r", grant), bench.open().claim("s", grant)
     seen: list[object] = []

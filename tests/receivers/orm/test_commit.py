@@ -60,7 +60,7 @@ def test_deferred_constraint_raises_orm_integrity_error(db, orm):
 
 
 @only(*SESSIONS)
-def test_failed_flush_always_fails_block(db, orm):
+def test_failed_flush_fails_transaction_even_if_error_is_caught(db, orm):
     handle = orm.claim()
     with pytest.raises(INTEGRITY), orm.block(handle):
         orm.session.add(Thing(id=1, value=1))
@@ -132,7 +132,7 @@ def test_error_after_manual_commit_notes_partial_commit(orm):
 
 @only(SyncSession)
 @pytest.mark.parametrize("end", ["commit", "rollback", "close"])
-def test_connection_returned_to_pool_early_is_not_touched(db, orm, stack, end):
+def test_connection_returned_to_pool_early_is_left_unmodified(db, orm, stack, end):
     before = orm.settings()
     with pytest.raises(TransactionEnded), orm.block(orm.claim()):
         orm.end(end)
@@ -182,7 +182,7 @@ def test_unacknowledged_commit_is_resolved(db, proxy, open_orm, lost):
 
 
 @only(SyncSession)
-def test_lost_commit_without_op_is_not_reported_as_success(db, proxy, open_orm):
+def test_lost_commit_with_unnumbered_stamp_is_not_reported_as_success(db, proxy, open_orm):
     orm = open_orm(proxy.port)
     with pytest.raises((StoreFailed, OutcomeUnknown)), orm.block(orm.claim(Stamp(7))):
         orm.add(2)
@@ -240,7 +240,7 @@ def test_broken_idle_connection_is_replaced(db, orm):
 
 
 @only(Django, *SESSIONS)
-def test_after_commit_hook_can_open_block_and_errors_propagate(db, orm, open_orm):
+def test_after_commit_hook_can_start_transaction_and_its_errors_propagate(db, orm, open_orm):
     grant = Grant(7)
     handle, blocking = orm.claim(grant), db.store.claim("r", grant)
     other = orm if type(orm) is Django else open_orm(kind=SyncSession)

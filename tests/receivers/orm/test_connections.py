@@ -181,7 +181,7 @@ def test_unsuitable_sessions_are_rejected(db, orm, stack):
 
 
 @only(Django)
-def test_django_block_must_own_outermost_transaction(db, orm):
+def test_django_transaction_is_rejected_inside_atomic_or_without_autocommit(db, orm):
     handle = orm.claim()
     with orm.savepoint(), pytest.raises(TypeError, match="non_atomic_requests"), orm.block(handle):
         pytest.fail("the block must not run")

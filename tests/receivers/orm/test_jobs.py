@@ -100,7 +100,7 @@ def test_lost_commit_response_of_first_job_is_resolved(db, proxy, open_orm):
 
 @only(Django)
 @pytest.mark.parametrize("chosen", [False, True])
-def test_django_test_database_with_regular_store_warns_before_claim(db, open_orm, stack, chosen):
+def test_django_test_database_warns_if_receiver_uses_another_database(db, open_orm, stack, chosen):
     name = f"{'ci' if chosen else 'test'}_{db.database if isinstance(db, MariaDB) else db.schema}"
     db.sql(f"CREATE DATABASE {name}")
     stack.callback(db.sql, f"DROP DATABASE {name}")

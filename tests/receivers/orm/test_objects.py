@@ -21,8 +21,9 @@ from .tools.orms import SESSIONS, Asyncio, Django, SyncSession, Thing, only
 
 @pytest.fixture
 def preloaded(open_orm):
-    """Return a session with ``expire_on_commit=False``, and row 1 with its parts as loaded in an earlier
-    transaction.
+    """Return a session with ``expire_on_commit=False`` and the object for row 1.
+
+    The object and its parts were loaded in an earlier transaction.
     """
     orm = open_orm(expire_on_commit=False)
     thing = orm.get()
@@ -101,7 +102,8 @@ def test_deleted_row_is_not_served_from_identity_map(db, preloaded):
 @pytest.mark.parametrize("how", ["update", "delete", "detached"])
 def test_change_based_on_outdated_value_is_rejected(db, preloaded, how):
     orm, thing = preloaded
-    db.take_over("UPDATE things SET value = 1")  # Same value as ours, but still a lost update.
+    # The other holder writes the same value that we will write, but this is still a lost update.
+    db.take_over("UPDATE things SET value = 1")
     if how == "update":
         thing.value += 1
     else:

@@ -39,7 +39,7 @@ def test_object_from_old_snapshot_is_not_merged(db, orm, open_orm, detached):
 
 @only(SyncSession)
 @pytest.mark.parametrize("known", [False, True])
-def test_object_from_earlier_result_is_written_only_if_current(db, orm, known):
+def test_object_queried_before_claim_is_written_only_if_up_to_date(db, orm, known):
     held = orm.get() if known else None
     outdated = orm.session.scalars(select(Thing))
     orm.end("commit")

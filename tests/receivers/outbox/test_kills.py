@@ -28,7 +28,10 @@ KILL_RUNNER = Path(__file__).parent / "tools" / "kill_runner.py"
 
 
 class RecordingServer(ThreadingHTTPServer):
-    """An HTTP server that records numbers per order: ``once`` deduplicates by idempotency key and ``each`` does not."""
+    """An HTTP server that records the numbers it receives for each order.
+
+    The ``once`` attribute is deduplicated by idempotency key. The ``each`` attribute includes duplicates.
+    """
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)

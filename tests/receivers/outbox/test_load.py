@@ -57,7 +57,10 @@ def fill(env: OutboxEnv, prefix: str, count: int, due: str = "NULL") -> None:
 
 
 def crash_on_poison(env: OutboxEnv, tokens: Iterable[int], tries: int) -> list[bytes]:
-    """Run one relay per token and fence it out during a poison entry, which leaves the same state as a crash."""
+    """Run one relay per token, and simulate a crash whenever a relay sends the poison entry.
+
+    A newer claim supersedes the relay during the send, which leaves the same state as a crash.
+    """
     calls = []
 
     def send(entry: OutboxEntry) -> None:
@@ -119,13 +122,13 @@ def test_entry_that_crashes_every_relay_is_dead_lettered(env: OutboxEnv, tries: 
     assert server.done == [b"poison", b"after"]
 
 
-def test_in_flight_entry_stays_eligible_for_older_relay(env: OutboxEnv) -> None:
+def test_entry_in_flight_during_crash_is_still_pending_for_old_version(env: OutboxEnv) -> None:
     env.add(b"poison", b"after")
     crash_on_poison(env, [1], tries=3)
     assert env.database.count("sent IS NULL AND due IS NULL AND answer IS NULL AND tries = 0") == 2
 
 
-def test_in_flight_retry_reports_last_error(env: OutboxEnv) -> None:
+def test_entry_being_retried_still_reports_previous_error(env: OutboxEnv) -> None:
     fill(env, "retry", 1, PAST)
     env.sql("UPDATE {outbox} SET error = '503'")
     seen: list[OutboxEntry] = []
@@ -153,7 +156,7 @@ def test_graceful_stop_does_not_count_as_attempt(env: OutboxEnv) -> None:
     assert [(entry.tries, entry.error) for entry in seen] == [(0, None)]
 
 
-def test_failure_blocks_already_scanned_entries_until_deleted(env: OutboxEnv) -> None:
+def test_failed_entry_blocks_prefetched_entries_until_it_is_deleted(env: OutboxEnv) -> None:
     env.add(b"fails", b"first", resource="second-0")
     fill(env, "new", 12)
     fill(env, "second", 1)

@@ -149,7 +149,7 @@ def test_relay_superseded_during_send_records_nothing_and_stops(env: OutboxEnv) 
     assert (server.done, calls, env.outbox.failed()) == ([b"1", b"2"], [b"1"], [])
 
 
-def test_delivery_is_recorded_after_lock_loss_without_successor(env: OutboxEnv) -> None:
+def test_delivery_is_recorded_after_lock_loss_if_no_newer_relay_exists(env: OutboxEnv) -> None:
     env.add(b"1")
     term, server = FakeTerm(1), FakeServer(idempotent=False)
 
@@ -246,7 +246,7 @@ def test_unawaited_coroutine_counts_as_failure(env: OutboxEnv) -> None:
     assert "asyncio.run()" in str(failed.error)
 
 
-def test_generator_does_not_count_as_delivered(env):
+def test_send_callback_returning_generator_counts_as_failure(env):
     def send(entry):
         yield
 
@@ -271,7 +271,7 @@ def test_timeout_or_cancellation_counts_as_failed_attempt(env: OutboxEnv, timeou
     env.add(b"mail")
     env.relay(send)
     [failed] = env.outbox.failed()
-    assert failed.tries  # Usually 1, but a retry is due after one second.
+    assert failed.tries  # Usually 1, but a slow run can include a retry, which is due after one second.
     assert timeout.__name__ in str(failed.error)
 
 

@@ -226,7 +226,8 @@ def test_close_releases_all_connections(bench: Bench) -> None:
             thread.start()
         for thread in threads:
             thread.join()
-    assert wait_until(lambda: bench.sql(sessions)[0][0] <= before, timeout=60.0)  # Other tests' sessions may close.
+    # Use <=, because sessions left by other tests may close in the meantime.
+    assert wait_until(lambda: bench.sql(sessions)[0][0] <= before, timeout=60.0)
     with pytest.raises(StoreFailed, match="closed"):
         store.mark("r")
 

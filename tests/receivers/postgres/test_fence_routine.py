@@ -94,7 +94,7 @@ def test_corrupt_mark_rejects_newer_token(bench: Bench, damage: str) -> None:
         fence(bench, "r", stamp(10))
 
 
-def test_suppressed_mark_update_raises(bench: Bench) -> None:
+def test_fence_raises_if_trigger_skips_mark_update(bench: Bench) -> None:
     fence(bench, "r", stamp(7))
     bench.sql("CREATE FUNCTION {}.skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
     bench.sql("CREATE TRIGGER skip BEFORE UPDATE ON {}.marks FOR EACH ROW EXECUTE FUNCTION {}.skip()")

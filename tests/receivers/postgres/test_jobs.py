@@ -223,14 +223,14 @@ class TestLostCommit:
         store = bench.open(bench.server.dsn_at(proxy.port), max_connections=1)
         return store.transaction({"a": Grant(7), "b": Grant(7)})
 
-    def test_lost_request_changes_nothing(self, bench, proxy, job):
+    def test_lost_commit_request_changes_nothing(self, bench, proxy, job):
         with pytest.raises(StoreFailed, match="nothing was changed"), job as connection:
             bench.add(connection, 1)
             proxy.lose_request(COMMIT)
         assert (tokens(bench), bench.rows) == ({}, [])
 
     @pytest.mark.parametrize("taken_over", ["", "a", "b", "ab"])
-    def test_one_remaining_mark_resolves_lost_response(self, bench, proxy, job, taken_over):
+    def test_lost_commit_response_is_resolved_unless_all_marks_were_overwritten(self, bench, proxy, job, taken_over):
         outcome = pytest.raises(OutcomeUnknown) if taken_over == "ab" else contextlib.nullcontext()
         with outcome, job as connection:
             bench.add(connection, 1)
@@ -316,7 +316,7 @@ def test_store_busy_names_locked_resource(bench):
     assert (caught.value.resource, tokens(bench)) == ("b", {"b": 6})
 
 
-def test_lost_commit_is_resolved_in_session_database(bench):
+def test_lost_commit_response_is_resolved_using_database_of_session(bench):
     """A receiver that points at another database must not report a committed job as failed."""
     bench.sql("CREATE DATABASE {}")
     with (

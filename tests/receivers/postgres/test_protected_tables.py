@@ -116,7 +116,7 @@ def test_protection_applies_to_every_client_library(bench: Bench, store: Postgre
     assert orders(bench) == {1: 1, 2: 0}
 
 
-def test_block_covers_only_its_connection_and_resources(bench: Bench, store: PostgresReceiver) -> None:
+def test_transaction_authorizes_only_its_connection_and_resources(bench: Bench, store: PostgresReceiver) -> None:
     with store.transaction("order-1", Grant(7)) as connection:
         with rejected(match=r"'order-1': unfenced write. Use store.transaction\(\)"):
             bench.sql(UPDATE)
@@ -156,7 +156,7 @@ def test_fence_is_scoped_to_transaction_or_savepoint(bench: Bench, store: Postgr
 
 
 @pytest.mark.parametrize("written", [7, None], ids=["a change", "a reader's claim"])
-def test_earlier_release_passes_trigger_only_for_changes(
+def test_old_version_can_write_protected_table_only_in_fenced_change(
     bench: Bench, store: PostgresReceiver, written: int | None
 ) -> None:
     store.claim("order-1", Grant(6, Mode.READ))
@@ -167,7 +167,7 @@ def test_earlier_release_passes_trigger_only_for_changes(
         bench.sql(UPDATE)
 
 
-def test_frozen_mark_is_rejected_after_xid_wraparound() -> None:
+def test_xid_wraparound_does_not_authorize_unfenced_write() -> None:
     with LocalPostgres() as server:
         with contextlib.closing(Bench(server)) as bench:
             bench.open().protect(bench.qualify("{}.rows"), resource="r")
@@ -189,7 +189,7 @@ def test_frozen_mark_is_rejected_after_xid_wraparound() -> None:
             bench.add(connection, 1)
 
 
-def test_each_statement_type_requires_resources_of_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
+def test_every_statement_type_requires_fence_for_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
     assert_requires(bench, "INSERT INTO orders VALUES (5)", "order-5")
     assert_requires(
         bench, "UPDATE orders SET n = 1 WHERE id = 5; UPDATE orders SET id = 6 WHERE id = 5", "order-5", "order-6"
@@ -210,7 +210,7 @@ def test_each_statement_type_requires_resources_of_affected_rows(bench: Bench, s
             copy.write_row((9, 0))
 
 
-def test_key_from_default_trigger_or_generated_column_is_checked(bench: Bench, store: PostgresReceiver) -> None:
+def test_key_set_by_default_value_trigger_or_generated_column_is_checked(bench: Bench, store: PostgresReceiver) -> None:
     with rejected(match="'order-3'"):
         bench.sql("INSERT INTO orders DEFAULT VALUES")
     with fenced(bench, "order-4"):
@@ -232,7 +232,7 @@ def test_null_key_is_always_rejected(bench: Bench, store: PostgresReceiver) -> N
             bench.sql(statement)
 
 
-def test_truncate_requires_table_wide_resource(bench: Bench, store: PostgresReceiver) -> None:
+def test_truncate_requires_fence_on_table_wide_resource(bench: Bench, store: PostgresReceiver) -> None:
     with rejected(match="TRUNCATE"), fenced(bench, "order-1", "order-2"):
         bench.sql("TRUNCATE orders")
     store.protect("orders", resource="all orders")
@@ -240,7 +240,7 @@ def test_truncate_requires_table_wide_resource(bench: Bench, store: PostgresRece
     assert_requires(bench, "TRUNCATE orders", "all orders")
 
 
-def test_cascade_requires_resources_of_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
+def test_cascade_requires_fence_for_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("CREATE TABLE lines (order_id integer REFERENCES orders ON DELETE CASCADE, item text)")
     bench.sql("INSERT INTO lines VALUES (1, 'a'), (2, 'b')")
     store.protect("lines", resource="order-{order_id}")

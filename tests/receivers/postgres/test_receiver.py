@@ -94,7 +94,7 @@ def test_missing_tables_error_suggests_migrate(bench: Bench) -> None:
                 attempt()
 
 
-def test_migrate_is_concurrent_and_idempotent_for_any_schema_name(bench: Bench) -> None:
+def test_concurrent_and_repeated_migrations_work_with_unusual_schema_name(bench: Bench) -> None:
     schema = f"{bench.schema} \"odd\" %s % 'name' é" + " and long" * 5  # PostgreSQL truncates to 63 bytes.
     with ConnectionPool(bench.server.dsn, min_size=4) as pool:
         store = PostgresReceiver(pool, schema=schema)
@@ -298,12 +298,12 @@ def test_unsafe_transaction_defaults_are_overridden(dedicated_server: LocalPostg
     reconfigure(dedicated_server)
 
 
-def test_commit_with_rollback_status_raises() -> None:
+def test_commit_raises_if_server_reports_rollback() -> None:
     with pytest.raises(psycopg.errors.InFailedSqlTransaction):
         check_committed(Send((), commit=True), [Result([], "ROLLBACK")])
 
 
-def test_unreadable_server_setting_warns_unverified() -> None:
+def test_unreadable_server_setting_warns_that_store_is_unverified() -> None:
     settings = PostgresSettings.of(2.0, 1.0, "verify")
     with pytest.warns(UnverifiedStore, match="fsync"):
         settings.check_server("r", [None, b"on", b"150000", b"false"])
@@ -390,7 +390,7 @@ def test_statements_are_prepared_only_without_pooler(bench: Bench, pooler: Local
 
 def test_statements_are_not_prepared_with_client_cursor(bench: Bench) -> None:
     def reset(conn: psycopg.Connection[Any]) -> None:
-        conn.execute("DISCARD ALL")  # With a ClientCursor, psycopg does not detect this.
+        conn.execute("DISCARD ALL")  # With a ClientCursor, psycopg does not notice that this drops prepared statements.
 
     options = {"cursor_factory": psycopg.ClientCursor, "autocommit": True}
     with ConnectionPool(bench.server.dsn, min_size=1, kwargs=options, reset=reset) as pool:
@@ -439,7 +439,7 @@ def test_newer_claim_waits_for_transaction_through_pooler(bench: Bench, pooler: 
         handle.write(b"late")
 
 
-def test_suppressed_mark_update_is_never_acknowledged(bench: Bench) -> None:
+def test_request_fails_if_trigger_skips_mark_update(bench: Bench) -> None:
     store = bench.open()
     handle = store.claim("r", Grant(7))
     bench.sql("CREATE FUNCTION {}.keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")

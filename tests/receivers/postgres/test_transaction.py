@@ -368,7 +368,8 @@ with store.claim("r", Grant(7)).transaction() as conn:
 @pytest.mark.parametrize(
     ("how", "lock_timeout", "level"),
     [
-        ("before any SQL of its own", 300.0, "READ COMMITTED"),  # Only the server's idle timeout can unblock this.
+        # Only the server's idle timeout can unblock the next holder in this case.
+        ("before any SQL of its own", 300.0, "READ COMMITTED"),
         ("after some", 300.0, "SERIALIZABLE"),
         ("after a pipeline", 2.0, "READ COMMITTED"),
         ("in a COPY", 2.0, "READ COMMITTED"),
@@ -505,7 +506,7 @@ def test_user_connection_state_is_restored(bench: Bench, autocommit: bool) -> No
         assert conn.execute("SELECT count(*) AS prepared FROM pg_prepared_statements").fetchone() == {"prepared": 0}
 
 
-def test_single_connection_is_busy_inside_block(bench: Bench) -> None:
+def test_request_inside_transaction_raises_store_busy_without_pool(bench: Bench) -> None:
     with bench.server.connect() as conn:
         store = bench.open(conn)
         handle, other = store.claim("r", Grant(7)), store.claim("other", Grant(7))

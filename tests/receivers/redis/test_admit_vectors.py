@@ -256,7 +256,7 @@ def test_replies_up_to_256_bytes_are_stored_for_duplicates(wire: Wire) -> None:
         assert known.reply == (None if len(reply) > 256 else reply.encode())
 
 
-def test_mark_text_inside_reply_is_ignored(wire: Wire) -> None:
+def test_stored_reply_resembling_mark_is_not_parsed_as_mark(wire: Wire) -> None:
     older = f"2 {sender('7').decode()} 1 {DIGEST} = +"
     assert wire.call("own", sender=sender("8"), payload=older) == [b"admitted"]
     assert wire.call(sender=sender("7"), number=f"2 {DIGEST}")[0] == b"stale-token"

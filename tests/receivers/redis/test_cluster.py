@@ -76,7 +76,7 @@ def test_resources_span_nodes_and_each_uses_one_slot(
         store.claim("r{3", stamp(6))
 
 
-def test_unencoded_mark_blocks_resource_until_moved(cluster, client, prefix):
+def test_mark_under_unencoded_key_must_be_moved_before_claim(cluster, client, prefix):
     store = RedisReceiver(client, prefix=prefix)
     store.check()
     store.claim("template", stamp(7))
@@ -189,7 +189,7 @@ def test_write_waits_while_cluster_is_down(
 ) -> None:
     """The node rejects all requests, as it does during the election of a new master."""
     claimed = RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
-    unserved, left = key_slot(b"r") + 1, 1.0  # `left`: simulated seconds until all slots are served again
+    unserved, left = key_slot(b"r") + 1, 1.0  # `left` counts the simulated seconds until all slots are served again.
     with node_of(cluster, client, f"{prefix}:{{r}}:mark").client() as node:
 
         def pause(seconds: float) -> None:

@@ -183,7 +183,7 @@ def test_timeout_retries_are_limited_by_client_policy(server: LocalRedis) -> Non
     assert len(pauses) <= 5 + 1  # one backoff for the lost request, the rest for reconnecting
 
 
-def test_preflight_timeout_raises_store_failed(server: LocalRedis, direct: redis.Redis) -> None:
+def test_timeout_before_request_is_sent_raises_store_failed(server: LocalRedis, direct: redis.Redis) -> None:
     with server.client(**LONG_TIMEOUT, retry=Retry(NoBackoff(), 0)) as client:
         client.ping()
         with hanging(server, client), pytest.raises(StoreFailed, match="nothing was sent"):

@@ -38,7 +38,7 @@ def fcall(client, action, name, token, *payload, lock="ns/r"):
 
 @pytest.mark.parametrize("scripts", [False, True])
 @pytest.mark.parametrize("name", ["user:42", "a b/c", "Zähler", ".hidden", "100%", "a}{b", "it's", "a\0b"])
-def test_unencoded_mark_is_enforced_then_migrated(server, client, name, scripts):
+def test_mark_under_unencoded_key_is_enforced_and_migrated(server, client, name, scripts):
     assert fcall(client, "claim", name, 7) == "admitted"
     upgrade(client)
     if scripts:
@@ -83,13 +83,13 @@ def test_marks_from_different_locks_are_not_merged(client):
 
 
 @pytest.mark.parametrize("name", ["user%3a42", "%75ser", "it's%20"])
-def test_other_encodings_are_rejected(client, name):
+def test_non_canonical_key_encoding_is_rejected(client, name):
     upgrade(client)
     assert fcall(client, "claim", name, 7) == "invalid-request"
     assert client.keys() == []
 
 
-def test_encoded_looking_name_is_separate_resource(client):
+def test_resource_name_does_not_collide_with_its_encoded_form(client):
     store = RedisReceiver(client)
     for name, token in (("a/b", 9), ("a%2Fb", 8), ("a%252Fb", 7), ("".join(map(chr, range(160))), 6)):
         store.claim(name, stamp(token))

@@ -136,7 +136,7 @@ def test_pipelines_work_with_strict_acl_arity_check(server: LocalRedis) -> None:
             run(handle, "GET a b")
 
 
-def test_expired_unreclaimed_key_is_rolled_back_as_absent() -> None:
+def test_rollback_does_not_restore_expired_key() -> None:
     commands = [("l", "LMOVE l2 l LEFT RIGHT"), ("l", "RPOPLPUSH l2 l"), ("s", "SMOVE s2 s 2"), ("b", "SET b new")]
     with LocalRedis(config={"enable-debug-command": "yes"}) as server, server.client() as client:
         client.execute_command("DEBUG", "SET-ACTIVE-EXPIRE", 0)
@@ -206,7 +206,7 @@ def test_hash_field_expiry_is_rolled_back(client: redis.Redis, handle: RedisHand
         assert (client.hmget("h", ["a", "b"]), client.hpexpiretime("h", "a", "b")) == ([b"1", b"2"], [FUTURE, -1])
 
 
-def test_denied_inverse_command_falls_back_to_copy_or_fails(
+def test_denied_undo_command_falls_back_to_key_copy_or_fails(
     backend: Backend, client: redis.Redis, handle: RedisHandle
 ) -> None:
     client.eval(FILL, 0, 600, FUTURE)

@@ -37,7 +37,7 @@ def foreign(server, client):
         yield partial(ForeignClient, stream, NAME)
 
 
-def test_python_and_foreign_clients_share_data_and_mark(client, foreign):
+def test_python_and_third_party_clients_share_data_and_mark(client, foreign):
     store, token = RedisReceiver(client), 2**63 - 3
     earlier = store.claim(NAME, Stamp(Token(token), "ns/bücher", "python", op=1))
     earlier.write(b"first")

@@ -607,11 +607,12 @@ def test_pipeline_is_atomic_at_maxmemory(client: redis.Redis, handle: RedisHandl
     ids=["read only", "read first"],
 )
 @pytest.mark.parametrize("trouble", ["maxmemory", "replica"])
-def test_server_rejecting_writes_fails_with_known_outcome(
+def test_pipeline_changes_nothing_if_server_rejects_writes(
     client: redis.Redis, handle: RedisHandle, steps: list[Step], trouble: str, closed_address: str
 ) -> None:
-    """The server does not start a function at all. It starts a script, but rejects the script's first write."""
-    run_pipeline(handle, *steps)  # caches the script: a cache miss would stop at the settings check instead
+    """The server rejects a function before it starts, but rejects a script only at its first write."""
+    # Cache the script first. On a cache miss, the request would fail earlier, in the settings check.
+    run_pipeline(handle, *steps)
     client.mset({"a": "old", "b": "old"})
     before = contents(client)
     if trouble == "maxmemory":
@@ -641,7 +642,9 @@ def test_missing_permission_changes_nothing(backend: Backend, client: redis.Redi
     assert contents(client) == before
 
 
-def test_rollback_works_without_plan_or_acl_check_cmd(client: redis.Redis, handle: RedisHandle, prefix: str) -> None:
+def test_rollback_works_without_undo_plan_or_acl_check_cmd(
+    client: redis.Redis, handle: RedisHandle, prefix: str
+) -> None:
     prepare(client)
     source = SCRIPTS["change"].source.replace(b"redis.acl_check_cmd", b"redis.no_such_thing")
     assert source != SCRIPTS["change"].source
@@ -697,7 +700,7 @@ def test_cluster_keys_must_share_mark_slot() -> None:
 
 
 def test_unpack_matches_server_on_random_bytes(client: redis.Redis) -> None:
-    """Any accepted input is exactly one value, and the server's MessagePack decoder returns the same value."""
+    """`unpack` accepts only input that encodes exactly one value, and decodes it as the server does."""
     rng, accepted = random.Random(7), 0
     for size in [*range(1, 6), 29] * 100:
         packed = rng.randbytes(size)

@@ -46,7 +46,7 @@ def test_async_receiver_warns(server):
 
 
 @pytest.mark.parametrize("options", [{"replicas": 1}, {"durability": "asserted"}])
-def test_replicas_or_asserted_option_suppresses_warning(client, options):
+def test_no_warning_if_replicas_is_set_or_durability_is_asserted(client, options):
     RedisReceiver(client, **options).check()
 
 

@@ -18,7 +18,7 @@ from zkfence_receivers.words import Stamp
 from .tools.backends import Backend
 from .tools.documented import WORKER, make_worker
 
-FLOOR = Token.of(5, 0)  # its decimal form ends with a zero
+FLOOR = Token.of(5, 0)  # chosen so that its decimal form ends with a zero
 FLOORS = "zkfence:{}:floors"
 [EARLIER] = json.loads((Path(__file__).parents[2] / "compat" / "071ce48" / "redis.stored").read_text())["functions"]
 
@@ -58,7 +58,9 @@ def admin(backend: Backend) -> Iterator[RedisReceiver]:
         yield RedisReceiver(client)
 
 
-def test_all_requests_of_retired_holder_are_stale(store: RedisReceiver, admin: RedisReceiver, backend: Backend) -> None:
+def test_all_stale_requests_are_rejected_after_mark_is_retired(
+    store: RedisReceiver, admin: RedisReceiver, backend: Backend
+) -> None:
     handle = store.claim("r", stamp(7))
     handle.run_script("redis.call('SET', KEYS[1], 'kept')", ["own"])
     assert retire(admin) == 1
@@ -180,7 +182,7 @@ def test_marks_can_be_retired_at_maxmemory(client: redis.Redis) -> None:
 
 
 @pytest.mark.parametrize("keys", ["~zkfence:{r}:*", "~*{r*", "(~zkfence:{r}:* +@all)"])
-def test_user_without_floor_access_blocks_retirement(server: LocalRedis, client: redis.Redis, keys: str) -> None:
+def test_retirement_fails_if_acl_user_cannot_read_floors(server: LocalRedis, client: redis.Redis, keys: str) -> None:
     store = RedisReceiver(client)
     add_user(client, keys)
     with server.client(**WORKER) as worker:
@@ -201,7 +203,9 @@ def test_unrelated_users_do_not_prevent_retirement(client: redis.Redis) -> None:
     assert retire(RedisReceiver(client)) == 0
 
 
-def test_documented_user_obeys_floors_but_cannot_retire(server: LocalRedis, client: redis.Redis) -> None:
+def test_documented_acl_user_is_subject_to_floors_and_cannot_retire_marks(
+    server: LocalRedis, client: redis.Redis
+) -> None:
     make_worker(client)
     retire(RedisReceiver(client))
     with server.client(**WORKER) as worker:

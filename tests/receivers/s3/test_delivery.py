@@ -135,7 +135,9 @@ def test_lost_request_then_newer_write_raises_stale_token(moto: Bucket, wire: Wi
 
 
 @pytest.mark.parametrize("applied", [True, False])
-def test_history_overflow_raises_outcome_unknown(moto: Bucket, wire: Wire, other: Bucket, applied: bool) -> None:
+def test_outcome_is_unknown_if_pointer_history_overflows(
+    moto: Bucket, wire: Wire, other: Bucket, applied: bool
+) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
 
     def many() -> None:
@@ -177,7 +179,7 @@ def test_first_claim_is_rechecked_after_conflict(moto: Bucket, wire: Wire, other
         moto.store.claim("r", stamp(7))
 
 
-def test_unanswered_write_raises_outcome_unknown_and_keeps_body(moto: Bucket, wire: Wire) -> None:
+def test_timed_out_write_raises_outcome_unknown_and_keeps_body_object(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     zero_timeout = moto.receiver(durability="asserted", timeout=0)
     late: list[AWSPreparedRequest] = []
@@ -273,7 +275,7 @@ def test_timeouts_are_not_retried(moto: Bucket, wire: Wire, part: str, error: ty
     assert (len(written), len(read), len(removed)) == (1, reads, 0)
 
 
-def test_interrupted_write_keeps_body(moto: Bucket, wire: Wire) -> None:
+def test_interrupted_write_does_not_delete_body_object(moto: Bucket, wire: Wire) -> None:
     def interrupt(request: AWSPreparedRequest) -> AWSResponse | None:
         raise KeyboardInterrupt
 

@@ -28,7 +28,7 @@ def test_pointer_json_round_trip(body: Body | None) -> None:
     assert Pointer.from_json(pointer.to_json(), "r") == pointer
 
 
-def test_pointers_with_same_content_are_unique() -> None:
+def test_pointers_with_same_mark_and_body_serialize_differently() -> None:
     first = Pointer.after(None, MARK, BODY)
     assert len({Pointer.after(first, MARK, BODY).to_json() for _ in range(100)} | {first.to_json()}) == 101
 
@@ -102,7 +102,7 @@ def test_outcome_is_unknown_if_pointer_was_deleted() -> None:
     assert Pointer.after(chain(None, 3), MARK, None).outcome(None) is WriteOutcome.UNKNOWN
 
 
-def test_rejected_retry_leaves_outcome_in_doubt() -> None:
+def test_outcome_is_unknown_after_rejected_retry_and_history_overflow() -> None:
     """The first attempt gets a 503, the retry gets a 412, and later writes have overflowed the history."""
     mark = Mark(Token(7), None, "ns/lock", "guid")
     old, others = Pointer.after(None, mark, None), Pointer(mark, None, tuple(f"{n:016x}" for n in range(HISTORY)))

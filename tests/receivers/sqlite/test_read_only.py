@@ -56,7 +56,7 @@ def test_lock_free_read_is_retried_after_concurrent_write(tmp_path, monkeypatch)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the user requires root")
-def test_other_user_reads_wal_after_crash_without_creating_shm(tmp_path):
+def test_non_owner_can_read_after_crash_and_never_creates_shm_file(tmp_path):
     with tempfile.TemporaryDirectory() as name:
         crashed = Path(name)
         with SqliteReceiver(tmp_path / "shop.db") as store:

@@ -301,7 +301,7 @@ def test_deferred_constraint_violation_fails_without_changes(path: Path, direct:
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-def test_restarted_transaction_without_authorizer_is_detected(
+def test_restarted_transaction_is_detected_even_without_authorizer(
     store: SqliteReceiver, path: Path, direct: sqlite3.Connection, end: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))

@@ -11,7 +11,7 @@ from zkfence_receivers.conformance._checks._bench import Bench
 class Variant(ReceiverConformance):
     """Conformance suite with fewer iterations, for a variant that shares its locking with a fully tested receiver.
 
-    Starting one process takes as long as fifty other tests.
+    The multiprocess tests are marked ``long``, because starting one process takes as long as fifty other tests.
     """
 
     stops, kills, seeds = 8, 1, range(2)

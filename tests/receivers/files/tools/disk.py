@@ -114,7 +114,8 @@ class Recorder:
         self._folders.pop(fd, None)
         if dir_fd in self._folders and flags & os.O_DIRECTORY:
             self._folders[fd] = f"{self._folders[dir_fd]}/{name}"
-        elif dir_fd in self._folders and flags & os.O_EXCL:  # O_EXCL excludes lock files, which need not be durable
+        # Checking for O_EXCL skips lock files, which need not be durable.
+        elif dir_fd in self._folders and flags & os.O_EXCL:
             self._inodes[fd] = next(self._numbers)
             self.events.append(Create(self._folders[dir_fd], name, self._inodes[fd]))
 
@@ -165,8 +166,9 @@ Layout = tuple[tuple[str, str, File], ...]
 class Disk:
     """State of the simulated disk.
 
-    ``now`` and ``visible`` hold the files and directory entries that processes see; ``safe`` and ``durable`` hold the
-    fsynced ones. ``pending`` lists unsynced entry changes in order. A rename is one change, of its target directory.
+    ``now`` holds the files as processes see them, and ``safe`` holds the fsynced files. ``visible`` holds the directory
+    entries that processes see, and ``durable`` holds the fsynced entries. ``pending`` lists the unsynced entry changes
+    in order. A rename counts as a single change to its target directory.
     """
 
     now: dict[int, File] = field(default_factory=dict)

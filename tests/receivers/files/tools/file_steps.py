@@ -48,7 +48,7 @@ NEW: Final = b"new" * 3000
 
 @dataclass(frozen=True)
 class Killed:
-    """A request whose process is killed before its n-th ``name`` call, so that the next request has to recover."""
+    """A request that is killed before its n-th call to the given system call, so that the next request must recover."""
 
     request: Request
     name: str
@@ -167,7 +167,7 @@ class Scenario:
                 done = perform_in_child(
                     store, earlier.request, FaultInjector(earlier.number, kill_self, [earlier.name])
                 )
-                # With xattrs some requests make fewer calls and finish before the kill, which is a valid case too.
+                # With xattrs, some requests make fewer calls and finish before they are killed. That case is valid too.
                 assert not done or store._root.keeping is Keeping.XATTR
         for path in self._paths():
             tag = os.getxattr(path, ATTRIBUTE) if ATTRIBUTE in os.listxattr(path) else None
@@ -202,7 +202,10 @@ class Scenario:
 
     @property
     def unapplied_states(self) -> list[State]:
-        """The valid states if the request was not applied. The token may be raised, but the op must not be recorded."""
+        """The states that are valid if the request was not applied.
+
+        The mark's token may have increased, but the request's op must not be recorded.
+        """
         mark, data = self.before
         sent = self.request.stamp
         if mark is not None and mark.token == sent.token:

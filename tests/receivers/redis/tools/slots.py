@@ -6,7 +6,10 @@ from zkfence_receivers.testing import LocalRedis, LocalRedisCluster
 
 
 def move(cluster: LocalRedisCluster, slot: int, source: LocalRedis, target: LocalRedis, *, steps: int = 3) -> None:
-    """Migrate a slot, stopping after ``steps``: 1 marks it as migrating, 2 moves its keys, 3 reassigns it."""
+    """Run the first ``steps`` steps of a slot migration.
+
+    Step 1 marks the slot as migrating, step 2 moves its keys, and step 3 assigns it to the target node.
+    """
     with source.client() as at_source, target.client() as at_target:
         ids = {node: node.client() for node in (source, target)}
         names = {node: client.execute_command("CLUSTER MYID").decode() for node, client in ids.items()}

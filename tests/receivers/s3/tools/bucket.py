@@ -19,8 +19,9 @@ def stamp(token: int, op: int | None = 1, holder: str | None = None, mode: Mode 
 
 
 class Bucket:
-    """A unique prefix in a test server's bucket. ``store`` has probing and retention off; both are tested
-    separately.
+    """A unique prefix in a test server's bucket.
+
+    Its receiver, ``store``, skips the store probe and retains no old versions. Both features are tested separately.
     """
 
     def __init__(self, server: LocalS3 | LocalMoto, **config: Any) -> None:

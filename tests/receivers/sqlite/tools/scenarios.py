@@ -65,8 +65,9 @@ def fork_between_requests(path: str) -> None:
 
 
 def fork_in_a_block(path: str) -> None:
-    """Fork inside a transaction. The child must not be able to use that transaction or any receiver for the
-    database.
+    """Fork inside a transaction.
+
+    The child must not be able to use that transaction or any receiver for the database.
     """
     store = SqliteReceiver(path)
     handle = store.claim("r", Stamp(7, op=1))
