@@ -11,8 +11,6 @@ C = TypeVar("C", contravariant=True)
 
 
 class ExitFunction(Protocol[C]):
-    """The signature of the result's ``__aexit__`` method."""
-
     def __call__(
         self, result: C, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /
     ) -> Awaitable[object]: ...
@@ -24,7 +22,7 @@ class Pending(Coroutine[Any, Any, T], Generic[T]):
     __slots__ = ("__name__", "__qualname__", "_coroutine", "_exit", "_result")
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], leave: ExitFunction[T]) -> None:
-        self.__name__ = getattr(coroutine, "__name__", type(self).__name__)  # for the repr of its task
+        self.__name__ = getattr(coroutine, "__name__", type(self).__name__)  # used in the repr of an asyncio task
         self.__qualname__ = getattr(coroutine, "__qualname__", self.__name__)
         self._coroutine = coroutine
         self._exit = leave

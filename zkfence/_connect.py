@@ -116,7 +116,7 @@ def connect(
 
 
 def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
-    """Like `connect`, with settings that are already loaded. ``ip`` selects one address of the host."""
+    """Like `connect`, but with a loaded `Config`. If ``ip`` is given, connect only to that address of the host."""
     context = config.tls_context()
     options = {"connection_retry": _RECONNECT, "default_acl": config.acl, **options}
     sasl = config.sasl and dict(config.sasl)  # copied because kazoo modifies it
@@ -149,7 +149,6 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
 
 
 def _failure_text(failures: Mapping[str, Exception]) -> str:
-    """Describe the last failure of each server, as a suffix for an error message."""
     attempts, hints = [], []
     for server, error in failures.items():
         reason: BaseException = error.__context__ if isinstance(error.__context__, OSError) else error

@@ -35,5 +35,6 @@ class Contender:
     def described(self) -> str:
         """A description for use in messages."""
         info = f" ({self.info})" if self.info else ""
-        who = f"process {self.pid} on {self.host}{info}" if self.host else self.info  # a repair's node has only info
+        # A repair's node has no host or pid.
+        who = f"process {self.pid} on {self.host}{info}" if self.host else self.info
         return f"{who}, token {self.token.dotted}" if self.token else who

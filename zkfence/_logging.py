@@ -21,7 +21,8 @@ from typing import Any, Final, TypeVar, cast
 
 L = TypeVar("L")
 
-_CAPACITY: Final = 10_000  # records below WARNING; twice as many in total, so that DEBUG cannot crowd out a lock loss
+# Maximum backlog of records below WARNING. Higher levels get twice as much, so DEBUG cannot crowd out a lock loss.
+_CAPACITY: Final = 10_000
 _EXIT_TIMEOUT: Final = 5.0  # seconds
 _POLL_INTERVAL: Final = 0.002  # seconds
 
@@ -65,7 +66,7 @@ def in_background(logger: L) -> L:
 
 
 def flush_log(timeout: float = 1.0) -> None:
-    """Wait up to ``timeout`` seconds for queued records. Call it only after all safety actions are complete."""
+    """Wait up to ``timeout`` seconds for queued records. This blocks, so finish safety-critical work first."""
     _backlog.flush(timeout)
 
 
@@ -91,7 +92,7 @@ class _Backlog:
     def flush(self, timeout: float) -> None:
         started = time.monotonic()
         self._start()
-        # If a handler is already stuck, count the timeout from then, so that not every caller waits in full.
+        # If a handler is already stuck, count the timeout from when it started, so that later callers return sooner.
         while (self._records or self._draining.locked()) and time.monotonic() < min(
             started, self._busy_since
         ) + timeout:
@@ -107,7 +108,7 @@ class _Backlog:
                 threading.Thread(target=self._drain, name="zkfence-log", daemon=True).start()
 
     def _drain(self) -> None:
-        # Check again after releasing the lock, since a record queued just before that did not start a thread.
+        # Check again after releasing the lock: a record that was queued just before the release started no new thread.
         while self._records and self._draining.acquire(blocking=False):
             try:
                 while self._records:
@@ -130,4 +131,4 @@ class _Backlog:
 
 _backlog: Final = _Backlog()
 atexit.register(_backlog.flush_at_exit)  # registered before the client's hook, so it runs after sessions are closed
-os.register_at_fork(after_in_child=_backlog.reset)  # the parent writes its own records
+os.register_at_fork(after_in_child=_backlog.reset)  # discard queued records, which the parent will write

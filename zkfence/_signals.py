@@ -30,7 +30,7 @@ _SERVER_TIMEOUT: Final = 0.5  # seconds to wait for the server to confirm that a
 _CLOSE_TIMEOUT: Final = 1.0  # seconds for all sessions to be closed
 _UNWIND_TIMEOUT: Final = 1.0  # seconds for the last `finally` blocks
 _RETRY_DELAY: Final = 0.01  # seconds before retrying an interrupt that had to be postponed
-_TICK: Final = 0.2  # seconds; see `_Task._tick`
+_TICK: Final = 0.2  # seconds between event loop wakeups; see `_Task._tick`
 
 
 def exit_on_signals(*signals: signal.Signals, grace: Duration = 7.0, interrupt: bool = True) -> ExitOnSignals:
@@ -155,7 +155,7 @@ class ExitOnSignals:
                     signal.signal(signum, self._handle)
             self._closer = Closer()
             threading.Thread(target=self._watch, name="zkfence-keeper", daemon=True).start()
-        except BaseException:  # for example for SIGKILL; __exit__ will not run, so restore the handlers here
+        except BaseException:  # __exit__ will not run if signal() fails, for example for SIGKILL
             for signum, previous in self._previous.items():
                 if signal.getsignal(signum) == self._handle:
                     signal.signal(signum, previous)
@@ -166,7 +166,7 @@ class ExitOnSignals:
         if self._state is _State.LISTENING or self._forwarded:
             for signum, previous in self._previous.items():
                 signal.signal(signum, previous)
-        if self._state is _State.LISTENING or self._forwarded:  # check again: no more signals can arrive
+        if self._state is _State.LISTENING or self._forwarded:  # a signal may have arrived in the meantime
             self._events.put(_Event.LEFT)
             return False
         if self._state is _State.SIGNALLED:
@@ -279,7 +279,7 @@ class _Task:
         self.stopping = asyncio.Event()
 
     def _tick(self) -> None:
-        """Wake the loop periodically. A signal that arrives just before it sleeps is not handled until it wakes."""
+        """Wake the loop periodically. Otherwise a signal that arrives just before the loop sleeps could be delayed."""
         self._ticking = self._loop.call_later(_TICK, self._tick)
 
     def close(self) -> None:
@@ -307,7 +307,7 @@ class _Task:
 class Closer:
     """A standby thread that closes all clients on request.
 
-    It starts early, since an exiting process cannot start threads. Callers can time out if a client is slow to stop.
+    The thread starts early, since an exiting process cannot start one. It lets callers time out if a client hangs.
     """
 
     def __init__(self) -> None:
@@ -322,7 +322,6 @@ class Closer:
         self._done.wait(within)
 
     def cancel(self) -> None:
-        """Stop the thread without closing any client."""
         self._cancelled = True
         self._requested.set()
 

@@ -22,8 +22,7 @@ except ImportError as error:
 
 __all__ = ["start"]
 
-# Histogram buckets in seconds. Locks are held from milliseconds to hours; requests use OpenTelemetry's database
-# buckets.
+# Histogram buckets in seconds. Locks are held for milliseconds to hours. Requests use OpenTelemetry's database buckets.
 _LOCK_BUCKETS: Final = (0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
 _REQUEST_BUCKETS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
 
@@ -97,7 +96,7 @@ class _Metrics:
         )
 
     def track(self, event: events.Event) -> None:
-        """Update the gauges before the event is queued, where it may be dropped. Must not block."""
+        """Update the gauges before the event is queued, because a full queue drops events. Must not block."""
         if isinstance(event, (events.Waiting, events.Granted)):
             self._open[event.holder] = event
         elif isinstance(event, events.LockEvent):

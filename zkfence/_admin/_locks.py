@@ -40,7 +40,7 @@ class LockInUse:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """The locks of a namespace. ``names`` counts all locks, including idle ones, and ``denied`` the unreadable ones."""
+    """A namespace's locks. ``names`` counts all locks, even idle ones. ``denied`` counts the unreadable ones."""
 
     names: int
     denied: int
@@ -72,7 +72,7 @@ def overview(
 
 
 def held_since(holder: Contender) -> float:
-    """Return the Unix time of the grant, or the start of the acquisition if the holder has not published it yet."""
+    """Return the Unix time of the grant. If it is not published yet, return when the acquisition started."""
     return holder.since if holder.held_since is None else holder.held_since
 
 
@@ -127,7 +127,6 @@ def _name_in_use(session: Session, layout: Layout, lock_name: str) -> str:
 
 
 def holder_with(queue: Sequence[Contender], lock_name: str, expect: Token) -> Contender:
-    """Return the holder whose token is ``expect``. Raises `RepairRefused` if there is none."""
     holders = [each for each in queue if each.holds]
     for each in holders:
         if each.token == expect:
@@ -138,15 +137,14 @@ def holder_with(queue: Sequence[Contender], lock_name: str, expect: Token) -> Co
     )
 
 
-# --- idle locks ------------------------------------------------------------------------------------------------------
-
-
 @dataclass(frozen=True, slots=True)
 class IdleLocks:
-    """The result of `find_idle`. ``lock_names`` lists the idle locks, and ``names`` counts all locks.
+    """The result of `find_idle`.
 
-    No idle lock was used after the zxid ``last``. The idle time of ``undated`` locks cannot be derived from ZooKeeper;
-    ``oldest_undated`` is the least recently used of them. ``unreadable`` locks may or may not be idle.
+    - ``names``: the number of locks in the namespace.
+    - ``lock_names``: the idle locks. None of them was used after the zxid ``last``.
+    - ``undated``: locks whose idle time is unknown. ``oldest_undated`` is the least recently used of them.
+    - ``unreadable``: locks that could not be read, and may or may not be idle.
     """
 
     namespace: str
@@ -160,7 +158,7 @@ class IdleLocks:
 
 @dataclass(frozen=True, slots=True)
 class TidyResult:
-    """The result of `tidy`: the number of locks ``removed``, and errors by lock name. Other locks were used again."""
+    """The number of locks that `tidy` removed, and the errors by lock name. Locks used again count as neither."""
 
     removed: int
     refused: Mapping[str, LockError]
@@ -176,14 +174,14 @@ def find_idle(
 ) -> IdleLocks:
     """Find the locks that have had no contenders for ``idle`` seconds, without changing anything.
 
-    The result never includes a lock that was used since, but a first run may miss idle ones (see `tidy`). Raises
+    A more recently used lock is never reported, but the first run may miss idle locks (see `tidy`). Raises
     `NotConnected` or `NamespaceDamaged`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     dates = ZxidTimes(time() - idle)
     names = 0
     free: list[str] = []
-    last_used = array("q")  # one zxid per free lock; a list of pairs would double the memory
+    last_used = array("q")  # one zxid per free lock; a list of (name, zxid) pairs would use twice the memory
     unreadable = []
     for name, lock in _read_locks(session, layout, "*", on_progress):
         names += 1
@@ -202,10 +200,10 @@ def find_idle(
 
 
 def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_progress) -> TidyResult:
-    """Remove the locks that `find_idle` found, unless they were used since. Workers can keep running.
+    """Remove the locks that `find_idle` found, unless they have been used since then. Workers can keep running.
 
     A removed lock is recreated on its next use, with higher tokens, which consumes one of the namespace's 2**32 epochs.
-    If some locks are undated, this writes a timestamp to ZooKeeper so that the next run can date them.
+    If some idle times are unknown, a timestamp is written to ZooKeeper so that the next run can compute them.
 
     Safe to interrupt and to repeat. Raises `NotConnected` or `NamespaceDamaged`.
     """
@@ -224,9 +222,6 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
         if removed:
             audit("namespace %s, unused locks removed: %d", layout.namespace, removed)
     return TidyResult(removed, refused)
-
-
-# --- helpers ---------------------------------------------------------------------------------------------------------
 
 
 def _read_locks(

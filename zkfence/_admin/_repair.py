@@ -1,4 +1,4 @@
-"""Raising a namespace's tokens above a given one after ZooKeeper has lost data. Implements the repair commands."""
+"""The repair commands' logic: raising a namespace's tokens after ZooKeeper has lost data."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def in_batches(names: Sequence[str], on_progress: Progress) -> Iterator[Sequence
 
 @dataclass(frozen=True, slots=True)
 class Remaining:
-    """A lock that could not be raised yet. ``path`` is the blocking node, and ``why`` a human-readable reason."""
+    """A lock whose epoch could not be raised yet. ``path`` is the blocking node, and ``why`` explains the cause."""
 
     lock_name: str
     path: str
@@ -73,10 +73,12 @@ class Remaining:
 class Repair:
     """The result of a repair, or the expected result of a planned one.
 
-    ``above`` is the requested token. ``former_id`` and ``former_epoch`` are the previous values, or ``None`` if the
-    namespace did not exist. ``namespace_id`` and ``epoch`` (the last one considered issued) are the new ones.
-    ``retired`` counts the locks that this run raised. ``remaining`` locks keep their tokens until their contenders have
-    left and the repair is repeated. ``objections`` are reasons why the plan is probably a mistake.
+    - ``above``: the token that all new tokens must exceed.
+    - ``namespace_id``, ``epoch``: the namespace's id and last issued epoch after the repair.
+    - ``former_id``, ``former_epoch``: the same before the repair, or ``None`` if the namespace did not exist.
+    - ``retired``: the number of locks whose epoch this run raised.
+    - ``remaining``: locks that keep their old epoch until their contenders have left and the repair is repeated.
+    - ``objections``: reasons why the plan is probably a mistake.
     """
 
     above: Token
@@ -92,7 +94,6 @@ class Repair:
 
 
 def read_namespace_id(client: KazooClient, namespace: str) -> str | None:
-    """Return the namespace's id, or ``None`` if the namespace does not exist."""
     found = _run(_session_of(client, None), lambda: read_namespace(Layout(namespace)))
     return None if found is None else found.identity.id
 
@@ -105,7 +106,7 @@ def plan(
     namespace_id: str | None = None,
     on_progress: Progress = no_progress,
 ) -> Repair:
-    """Return what `repair` would do, without changing anything. Objections are returned instead of raised."""
+    """Return what `repair` would do, without changing anything. Failed safety checks are reported, not raised."""
     layout, session = Layout(namespace), _session_of(client, namespace_id)
     before = _run(session, lambda: read_namespace(layout))
     after = plan_raise(layout, before, above.epoch, namespace_id)
@@ -160,7 +161,7 @@ def repair(
             held[encode_component(each.lock_name)] = found
         elif found.status is RetireStatus.RETIRED:
             retired += 1
-    # With many busy locks each gets only a short wait, and most are released while the others are waited for.
+    # With many busy locks, each wait above is short. Retry, because most have been released in the meantime.
     released, obstructed = _retire_all(session, layout, list(held), floor)
     retired += released
     remaining += [held[node] for node in obstructed]
@@ -233,7 +234,7 @@ def _retire_all(
     *,
     dry_run: bool = False,
 ) -> tuple[int, dict[str, Remaining]]:
-    """Return how many locks were retired, or could be, and the remaining ones by node name."""
+    """Retire the epochs of the given locks. Return how many were retired, and the remaining locks by node name."""
     count = 0
     remaining = {}
     for batch in in_batches(nodes, on_progress):
@@ -249,7 +250,7 @@ def _retire_all(
 def _retire(
     session: Session, locks: Sequence[str], floor: int, *, dry_run: bool = False
 ) -> list[RetireResult | Remaining]:
-    """Retire the given locks. An error in one lock is returned as `Remaining` and does not affect the others."""
+    """Retire the epochs of one batch of locks. A lock that fails yields `Remaining` and does not affect the others."""
 
     def steps(lock: str) -> Steps[RetireResult | Remaining]:
         return (yield from _explain(lock, (yield from retire(lock, floor, dry_run=dry_run))))
@@ -264,7 +265,7 @@ def _retire(
 def _retire_as_holder(
     session: Session, layout: Layout, busy: Remaining, floor: int, deadline: float
 ) -> RetireResult | Remaining:
-    """Acquire the lock and retire it while holding it. Return ``busy`` if the deadline passes first."""
+    """Acquire the lock and retire its epoch while holding it. Return ``busy`` if the deadline passes first."""
     guid = fresh_id()
     # An operator's default_acl may not include the workers, which must be able to read this node.
     acl = session.inherited_acl(layout) or READ_ACL_UNSAFE

@@ -1,4 +1,4 @@
-"""Retiring marks: a store replaces the marks of finished entities with one floor."""
+"""Mark retirement, which replaces a store's marks of finished locks with a single floor."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ._repair import name_of
 
 @dataclass(frozen=True, slots=True)
 class Retirement:
-    """The result of `retire_marks`, which describes the fields."""
+    """The result of `retire_marks`. See that function for the fields."""
 
     floor: Token
     retired: int

@@ -1,20 +1,20 @@
-"""The client behind `zkfence.connect`: kazoo's, with a faster connection loop and a bounded shutdown time.
+"""The client that `zkfence.connect` returns: a KazooClient with a faster I/O loop and a bounded shutdown time.
 
 - ``_client``: the client class, shutdown, fork handling and the redaction of secrets in logs.
 - ``_connection``: the loop that sends requests, reads responses and pings the server.
 - ``_hosts``: parsing the connection string.
-- ``_server_search``: which server is tried next, and for how long.
+- ``_server_search``: server selection, failover and connect timeouts.
 - ``_handler``: waking the loop and running callbacks.
 - ``_result``: waiting for one response.
 - ``_socket``: connecting with a timeout, and buffering.
-- ``_tls``: loading certificates. ``_credentials``: reloading them, and secret files, for each connection.
+- ``_tls``: loading certificates. ``_credentials``: reloading certificates and secret files for each connection.
 - ``_outage``: logging while disconnected, and abandoning a session.
 - ``_session_timeout``: the timeout that the servers granted.
 - ``_containers``: container nodes in transactions.
-- ``_internals``: the private kazoo attributes that sessions need, also from a plain client.
-- ``_compat``: checks that the installed kazoo has all those that this package relies on.
+- ``_internals``: access to private kazoo attributes, which also works with a plain KazooClient.
+- ``_compat``: checks that the installed kazoo has the private attributes that this package uses.
 """
 
 from ._compat import check_kazoo
 
-check_kazoo()  # before any module imports a private name
+check_kazoo()  # must run before any module imports kazoo's private names

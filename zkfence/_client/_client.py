@@ -43,7 +43,7 @@ _log: Final = get_logger()
 
 _GRACE: Final = 2.0  # seconds to wait for the server to confirm that the session is closed
 _THREAD_EXIT_TIMEOUT: Final = 1.0  # additional seconds to wait for the connection thread to exit
-_GRACE_AT_EXIT: Final = 1.0  # seconds, shared by all clients, at process exit
+_GRACE_AT_EXIT: Final = 1.0  # total seconds to wait for all clients to close at process exit
 
 # For these requests, kazoo creates an internal result whose callback completes the user's result.
 _WRAPPED: Final = (Create, Create2, Sync)
@@ -96,7 +96,6 @@ class Client(KazooClient):
 
     @property
     def _failures(self) -> dict[str, Exception]:
-        """The last error from each server since the last successful connection."""
         return self._connection.failures
 
     def _configure(self, credentials: CredentialReloader, pinned_ip: str) -> None:
@@ -129,8 +128,10 @@ class Client(KazooClient):
     # --- startup -----------------------------------------------------------------------------------------------------
 
     def start(self, timeout: float = 15.0) -> None:
-        """Connect. Raises the handler's timeout exception after ``timeout`` seconds without success, and kazoo's
-        AuthFailedError if the servers reject the credentials."""
+        """Connect to ZooKeeper, waiting at most ``timeout`` seconds.
+
+        Raises the handler's timeout exception on timeout, and kazoo's AuthFailedError if the credentials are rejected.
+        """
         deadline = time.monotonic() + timeout
         self._connection.start_timeout = timeout
         try:
@@ -155,7 +156,7 @@ class Client(KazooClient):
             try:
                 with suppress(ConnectionLoss, ThrottledOpError):  # transient errors: retry
                     return self.exists_async("/").get(timeout=max(deadline - time.monotonic(), 0))
-            except SessionExpiredError as error:  # after a pause or an outage: retry in a new session
+            except SessionExpiredError as error:  # the session expired during a pause or outage: retry in a new one
                 if isinstance(error, ConnectionClosedError) or not self._live.wait(max(deadline - time.monotonic(), 0)):
                     raise
 
@@ -195,7 +196,7 @@ class Client(KazooClient):
         return isinstance(connection, BatchingConnection) and connection.send_now()
 
     def _wake_connection(self, requests: int = 1) -> bool:
-        """Wake the connection thread, with one byte per request for kazoo's own loop. Return whether that worked."""
+        """Wake the connection thread, and return whether that succeeded. kazoo's loop needs one byte per request."""
         wakeup = self._connection._write_sock
         if wakeup is None:
             return False
@@ -206,9 +207,9 @@ class Client(KazooClient):
         return True
 
     def _observe(self, on_response: Callable[[float], None], is_holding: Callable[[], bool]) -> bool:
-        """Pass the send time of each completed request to ``on_response``, and fail over sooner while ``is_holding``.
+        """Register the lease callbacks. Return ``False`` with an unknown kazoo version, which reports no responses.
 
-        Return ``False`` with an unknown kazoo version, whose loop does not report responses.
+        ``on_response`` gets each completed request's send time. Failover is faster while ``is_holding()`` is true.
         """
         connection = self._connection
         connection.is_holding = is_holding
@@ -243,7 +244,7 @@ class Client(KazooClient):
             self.await_end(deadline)
 
     def ask_to_end(self, grace: float) -> bool:
-        """Start closing the session within ``grace`` seconds, without waiting. Returns ``False`` if it is closed."""
+        """Start closing the session, with ``grace`` seconds to finish. Return ``False`` if already stopped."""
         if self._stopped.is_set():
             return False
         try:
@@ -300,7 +301,7 @@ _REDACTED: Final = "…"
 _REDACTED_BYTES: Final = b"..."
 
 
-# kazoo logs these for every connection attempt, several times per second. `Outage` logs a summary instead.
+# kazoo logs these messages on every connection attempt, several times per second. `Outage` logs a summary instead.
 _PER_ATTEMPT_MESSAGES: Final = (
     "Connecting to %s(%s):%s, use_ssl: %r",
     "Connection dropped: %s",
@@ -347,7 +348,6 @@ def _close_at_exit() -> None:
 
 
 def _reset_after_fork() -> None:
-    """Detach all clients from the parent's sessions in a forked child."""
     for client in list(_started):
         client.forget()
     _started.clear()

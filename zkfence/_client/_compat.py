@@ -62,7 +62,7 @@ def _changed(methods: dict[str, tuple[str, ...]]) -> list[str]:
 
 
 def _removes_fired_watches(client: KazooClient) -> bool:
-    """Return whether a watch is removed when its event is read, before its callback runs. Seals rely on this."""
+    """Return whether kazoo unregisters a fired watch before its callback runs. Cache invalidation relies on this."""
     client._stopped.clear()
     client._data_watchers["/"].add(lambda event: None)
     deleted, connected = 2, 3
@@ -71,7 +71,7 @@ def _removes_fired_watches(client: KazooClient) -> bool:
 
 
 def check_kazoo() -> None:
-    """Raise `ImportError` if kazoo lacks an attribute that is required even with kazoo's own loop."""
+    """Raise `ImportError` if kazoo lacks a private attribute that zkfence needs even when it uses kazoo's I/O loop."""
     client = KazooClient()  # never started
     missing = _changed(_METHODS)
     for label, owner, names in (

@@ -71,7 +71,8 @@ class StoppableConnection(SearchingConnection):
         """Close the sockets. If the connection thread is still running, it closes them when it exits."""
         routine = self._connection_routine
         if routine is not None:
-            self._close_on_exit = True  # set before is_alive(), so that at least one of the two threads closes
+            # set before is_alive() is checked, so that one of the threads sees it and closes
+            self._close_on_exit = True
             if routine.is_alive():
                 return
         super().close()
@@ -92,11 +93,11 @@ class StoppableConnection(SearchingConnection):
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
         self._outage.start()
-        if self.credentials is not None and self._last is not None:  # the first attempt uses freshly loaded ones
+        if self.credentials is not None and self._last is not None:  # on the first attempt they were just loaded
             self.credentials.reload(self)
         try:
             timeouts = self._connect_or_end_session(host, hostip, port)
-        except SessionClosedRequireSaslError as error:  # would crash kazoo's thread
+        except SessionClosedRequireSaslError as error:  # kazoo's thread would crash on this exception
             raise AuthFailedError("the server rejected the SASL credentials") from error
         except AuthFailedError as error:
             # kazoo treats a disconnect during SASL as a wrong password, and closes the client permanently. Supported
@@ -138,8 +139,8 @@ class BatchingConnection(StoppableConnection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._sending = threading.Lock()
-        self._is_looping = False  # the I/O loop is running
-        self._sent_at: float | None = None  # time of a send that the ping timer has not recorded yet
+        self._is_looping = False
+        self._sent_at: float | None = None  # time of the earliest send not yet reported to the ping timer
         # Send times of pending requests and pings. Auth requests are excluded, because they do not renew the session.
         self._send_times: deque[float] = deque()
         self.on_response: Callable[[float], None] = lambda sent_at: None  # must not block
@@ -147,8 +148,8 @@ class BatchingConnection(StoppableConnection):
     def send_now(self) -> bool:
         """Send queued requests from the calling thread if the connection thread is asleep, which saves a wakeup.
 
-        Return whether everything was sent. Does nothing on the main thread, where a signal handler can raise at any
-        line, or over TLS, whose sockets are not thread-safe.
+        Return whether everything was sent. Nothing is sent from the main thread, where a signal handler can raise at
+        any line. Nothing is sent over TLS either, because TLS sockets are not thread-safe.
         """
         if threading.current_thread() is threading.main_thread() or not self._sending.acquire(blocking=False):
             return False
@@ -174,7 +175,7 @@ class BatchingConnection(StoppableConnection):
         return read_timeout, connect_timeout
 
     def _read_socket(self, read_timeout: float) -> object:
-        """Run the I/O loop until the session is closed. kazoo calls this method to read a single response.
+        """Run the I/O loop until the session is closed. Overrides the kazoo method that reads a single response.
 
         Raises the same exceptions as kazoo's method, so that kazoo reconnects or stops.
         """
@@ -201,7 +202,7 @@ class BatchingConnection(StoppableConnection):
             now = time.monotonic()
             if now >= timer.due:  # all available input has been read by now
                 self._ping(timer, now)
-            wakeup.drain()  # before checking the queue, so that later requests wake the poll below
+            wakeup.drain()  # drain before checking the queue, so that a later request interrupts the poll below
             if client._queue or sock.has_output:
                 with self._sending:
                     if self._enqueue(sock):
@@ -264,7 +265,7 @@ class BatchingConnection(StoppableConnection):
         enqueued = False
         while queue and sock.has_room:
             request, result = queue[0]
-            # Sentinel requests from kazoo's test harness. `Client.leave_server` also uses the second one.
+            # Sentinel requests from kazoo's test harness. `Client.leave_server` also uses _CONNECTION_DROP.
             if request is _SESSION_EXPIRED:
                 raise SessionExpiredError("Session expired: Testing")
             if request is _CONNECTION_DROP:
@@ -349,16 +350,17 @@ class BatchingConnection(StoppableConnection):
         result.set(True)
 
 
-# Above 1, so that a holder's heartbeat makes the ping unnecessary. Random, so that clients do not ping together.
+# Random, so that clients do not all ping together. Above 1, so that a holder's heartbeat is sent before a ping is due.
 _JITTER: Final = (1.02, 1.1)
 
 
 class PingTimer:
     """Schedules pings and detects an unresponsive server. Times are in seconds on a monotonic clock.
 
-    ``read_timeout`` is two thirds of the session timeout. A ping is due after a quarter of it without a request, twice
-    as often as in kazoo, because an idle session's lease starts at a ping. The server times out after half of
-    ``read_timeout`` following a ping or, as in the Java client, after all of it while any response is pending.
+    ``read_timeout`` is two thirds of the session timeout. A ping is due after ``read_timeout / 4`` without a request.
+    That is twice as often as in kazoo, because an idle session's lease is counted from its last ping. The server times
+    out if it is silent for ``read_timeout / 2`` after a ping or, as in the Java client, for ``read_timeout`` while any
+    response is pending.
     """
 
     def __init__(self, read_timeout: float, now: float, *, read_only: bool = False) -> None:
@@ -366,10 +368,10 @@ class PingTimer:
         self._pending_since: float | None = None
         self._pinged = False
         self._sent_at = now
-        # A read-only server grants no lease, and each ping delays reads with a search for a writable server.
+        # Ping a read-only server less often: it grants no lease, and each ping blocks reads to probe other servers.
         self._interval = read_timeout / (2 if read_only else 4) * random.uniform(*_JITTER)  # noqa: S311
         self._ping_at = self.due = now + self._interval
-        """``due`` is the latest time at which the timer must be checked again."""
+        """The latest time at which the timer must be checked again."""
 
     def timed_out(self, now: float) -> bool:
         """Return whether the server has timed out, provided that all input up to ``now`` has been read."""
@@ -398,8 +400,6 @@ _MIN_LENGTH: Final = 16  # size of a reply header: xid, zxid, err
 
 
 class FrameDecoder:
-    """Splits a byte stream into messages, each prefixed with a four-byte length."""
-
     def __init__(self) -> None:
         self._chunks: list[bytes] = []
         self._size = 0  # total bytes buffered

@@ -1,4 +1,4 @@
-"""The kazoo handler, which creates sockets, polls them and runs callbacks, and the connection thread's wakeup."""
+"""A kazoo handler that creates and polls sockets and runs callbacks, and a socket pair that wakes the I/O loop."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Handler(SequentialThreadingHandler):
     def expect(self, address: tuple[str, int], name: str, within: float) -> None:
         """Set the TLS host name and the connect timeout, in seconds, for ``address``.
 
-        kazoo passes the wrong name for four-letter words, and would wait for a whole session timeout.
+        Without this, kazoo passes the wrong name for four-letter commands and waits for a whole session timeout.
         """
         self._expected[address] = name, within
 
@@ -114,7 +114,7 @@ class Handler(SequentialThreadingHandler):
     def start(self) -> None:
         self.shutdown.clear()
         super().start()
-        atexit.unregister(self.stop)  # the exit hook in `_client` replaces it and does not wait for callbacks
+        atexit.unregister(self.stop)  # the exit hook in `_client` runs instead, and does not wait for callbacks
 
     def stop(self) -> None:
         """Stop the callback threads. A callback that is already running may finish after this returns."""
@@ -130,7 +130,7 @@ class Handler(SequentialThreadingHandler):
 
 
 def never_blocks(callback: F) -> F:
-    """Mark a watch callback as non-blocking. `Handler` runs it inline, before later responses; kazoo's does not."""
+    """Mark a watch callback as non-blocking, so that `Handler` runs it inline, before later responses are handled."""
     callback.never_blocks = True  # type: ignore[attr-defined]
     return callback
 

@@ -36,7 +36,6 @@ def host_and_port(host: str, port: int) -> str:
 
 
 def _find_problem(servers: Sequence[str], chroot: str) -> str:
-    """Return a description of the first problem, or an empty string if there is none."""
     if not servers:
         return "no server is given"
     for server in servers:

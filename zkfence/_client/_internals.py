@@ -52,10 +52,10 @@ def xid_listener(client: KazooClient) -> Callable[[str], None]:
 
 
 def wake_connection(client: KazooClient) -> None:
-    """Make the client check its queue.
+    """Wake the connection thread so that it checks the request queue.
 
-    kazoo wakes its connection with one byte per request. A Ctrl-C between the requests and their bytes would leave
-    the client permanently behind. Extra bytes are harmless.
+    kazoo writes one wakeup byte per request. If Ctrl-C arrives after a request is queued but before its byte is
+    written, every later request is sent one wakeup late. Extra bytes are harmless.
     """
     socket = client._connection._write_sock
     if socket is not None:
@@ -63,7 +63,7 @@ def wake_connection(client: KazooClient) -> None:
 
 
 def unread_wakeups(client: KazooClient) -> int:
-    """Return the number of wakeup bytes that a plain client has not read. At about 270, the next request blocks."""
+    """Return the number of unread wakeup bytes of a plain KazooClient. At about 270, the next request blocks."""
     socket = client._connection._read_sock
     unread = array("i", [0])
     if socket is not None:

@@ -18,7 +18,7 @@ from ._session_timeout import session_timeout_of
 _log: Final = get_logger()
 _LOG_INTERVAL: Final = 60.0  # seconds between log messages during an outage
 _QUIET_PERIOD: Final = 5.0  # seconds after a logged outage during which a new one is not logged
-ABANDON_AFTER: Final = 4 / 3  # session timeouts without a connection, as in the Java client
+ABANDON_AFTER: Final = 4 / 3  # outage length, in session timeouts, before a session is abandoned (as in Java's client)
 
 
 class Outage:
@@ -35,7 +35,6 @@ class Outage:
         return 0.0 if self._since is None else time.monotonic() - self._since
 
     def start(self) -> None:
-        """Record the start of an outage, unless one is already in progress."""
         if self._since is None:
             self._since = time.monotonic()
             if not self._client._session_id:  # at startup, the caller gets an exception instead
@@ -68,9 +67,9 @@ class Outage:
 def abandon_session(connection: ConnectionHandler, host: str, address: tuple[str, int]) -> None:
     """Close the session of a client whose handshake this server has just rejected.
 
-    A server rejects clients that have seen a newer zxid than its own. One server may just lag, but after a restore or
-    rebuild all of them reject the client permanently. This function therefore connects with a zxid of 0. A live session
-    is not resumed, because in a backup it may own nodes that its client has since deleted.
+    A server rejects clients that have seen a newer zxid than its own. A single server may just be lagging, but after a
+    restore or rebuild all servers reject the client permanently. This function therefore connects with a zxid of 0. It
+    closes a live session instead of resuming it, because the restored session may own nodes that the client deleted.
 
     Raises SessionExpiredError once the session is closed, and ConnectionDropped if the server was merely not serving
     yet. Connection errors propagate.
@@ -85,7 +84,7 @@ def abandon_session(connection: ConnectionHandler, host: str, address: tuple[str
     response, _ = connection._invoke(timeout, request)
     if response.time_out > 0:
         seen = client.last_zxid
-        if connection.sasl_options is not None:  # a server that requires authentication rejects even a ping without it
+        if connection.sasl_options is not None:  # a server may reject even a ping from an unauthenticated client
             connection._authenticate_with_sasl(host, timeout)
         for scheme, credential in list(client.auth_data):
             connection._invoke(timeout, Auth(0, scheme, credential), xid=AUTH_XID)

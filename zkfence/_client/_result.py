@@ -78,7 +78,6 @@ class Result:
         return self.get(block=False)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Block until the result is ready or the timeout expires. Return whether it is ready."""
         if not self._ready:
             waiter = allocate_lock()
             waiter.acquire()

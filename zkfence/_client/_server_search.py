@@ -19,9 +19,9 @@ from ._session_timeout import session_timeout_of
 from ._socket import Stopped
 
 _INITIAL_TIMEOUT: Final = 3.0  # seconds; allows for a lost packet, which is retransmitted after one second
-_HOLDING_SHARE: Final = 1 / 12  # of the session timeout, so that three attempts fit into the last quarter of a lease
+_HOLDING_SHARE: Final = 1 / 12  # fraction of the session timeout; three attempts fit in a lease's last quarter
 _HOLDING_MIN_TIMEOUT: Final = 0.5  # seconds
-_HANDSHAKE_FACTOR: Final = 3  # a slow link gets this multiple of its last handshake time
+_HANDSHAKE_FACTOR: Final = 3  # on a slow link, allow this multiple of the last handshake's duration
 _PROBE_TIMEOUT: Final = 1.0  # seconds for which the search for a writable server may delay reads
 
 
@@ -43,7 +43,7 @@ class SearchingConnection(ConnectionHandler):
     handler: Handler
     start_timeout = math.inf  # seconds that start() waits for the first connection
     has_choice = False  # there is more than one address
-    pinned_ip = ""  # used instead of DNS; TLS and Kerberos still see the host name
+    pinned_ip = ""  # if set, connect to this IP address; TLS and Kerberos still use the host name
     _attempt_deadline = 0.0
     _last: ServerAddress | None = None
     _writable: ServerAddress | None = None
@@ -53,13 +53,13 @@ class SearchingConnection(ConnectionHandler):
         self._max_timeout = math.inf
         self._base_timeout = _INITIAL_TIMEOUT
         self._handshake = 0.0  # seconds that the last successful attempt took
-        self._timed_out: set[ServerAddress] = set()  # timed out since the last connection
+        self._timed_out: set[ServerAddress] = set()  # addresses that timed out since the last successful connection
         self.is_holding: Callable[[], bool] = lambda: False
         self._dns_cache: dict[tuple[str, int], list[ServerAddress]] = {}
         self.failures: Final[dict[str, Exception]] = {}  # last error per server since the last connection
 
     def _expand_client_hosts(self) -> list[ServerAddress]:
-        """Return the addresses for one round of connection attempts."""
+        """Return all server addresses, in the order in which to try them."""
         targets, unresolved = self._resolve()
         for host, port, error in unresolved:
             if f"{host}:{port}" not in self.failures:
@@ -75,7 +75,7 @@ class SearchingConnection(ConnectionHandler):
         return targets
 
     def _resolve(self) -> tuple[list[ServerAddress], list[tuple[str, int, Exception]]]:
-        """Return all addresses, and the names that did not resolve. Container names, for example, can resolve later."""
+        """Return all addresses, and the host names that did not resolve. A container's name may resolve later."""
         targets, unresolved = list[ServerAddress](), list[tuple[str, int, Exception]]()
         for host, port in self.client.hosts:
             try:
@@ -116,7 +116,7 @@ class SearchingConnection(ConnectionHandler):
     def _attempt_timeout(self) -> float:
         """Return the connect timeout, which is shorter while a lock is held.
 
-        It grows with each server that times out: one is probably hung, but several are more likely overloaded.
+        The timeout grows with each server that times out, because several timeouts suggest overload rather than a hang.
         """
         if not (self.has_choice and self.is_holding()):
             return self._base_timeout
@@ -132,15 +132,13 @@ class SearchingConnection(ConnectionHandler):
     def _failed(self, host: str, port: int, error: Exception) -> None:
         # A host can have several addresses, as localhost does. A refused connection must not hide a more useful error.
         server = f"{host}:{port}"
-        # no error yet, or a DNS error
+        # True if no error was recorded yet, or only a DNS error.
         is_unresolved = isinstance(self.failures.get(server), OSError | UnicodeError | None)
         if is_unresolved or not isinstance(error.__context__, Stopped | ConnectionRefusedError):
             self.failures[server] = error
 
     def _server_pinger(self) -> Iterator[tuple[str, int] | None]:
-        """Probe the other servers in turn for a writable one. kazoo advances this on each ping to a read-only
-        server.
-        """
+        """Probe the other servers in turn for a writable one. kazoo calls next() on each ping in read-only mode."""
         while True:
             probe_until = time.monotonic() + _PROBE_TIMEOUT
             for target in self._resolve()[0]:

@@ -21,11 +21,9 @@ _READ_SHARE: Final = 2.0 / 3.0  # kazoo's read timeout, as a fraction of the neg
 
 
 class Negotiation:
-    """The result of one client's session timeout negotiation."""
-
     def __init__(self, *, warn: bool = False) -> None:
         self.timeout: float | None = None
-        self.requested_at = float("-inf")  # just before the last successful handshake was sent
+        self.requested_at = float("-inf")  # time just before the last successful handshake was sent
         self._warn = warn
         self._warned: set[int] = set()
 
@@ -79,7 +77,7 @@ def negotiated_timeout_of(client: KazooClient) -> float | None:
         negotiation = Negotiation()
         track_negotiation(client, negotiation)
         current = _from_loop(client._connection)
-        if negotiation.timeout is None:  # unless a concurrent handshake has just set it
+        if negotiation.timeout is None:  # a concurrent handshake may have just set it
             negotiation.timeout = current
     return negotiation.timeout
 
@@ -106,13 +104,13 @@ class SessionTimeout(NamedTuple):
     """The time without contact after which the servers expire a session."""
 
     seconds: float
-    is_verified: bool  # the servers granted this value; otherwise it was only requested
+    is_verified: bool  # true if the servers granted this value, false if it was only requested
 
 
 def session_timeout_of(client: KazooClient, declared: float | None) -> SessionTimeout:
-    """Return the negotiated timeout if it is known, or else ``declared``, or else the requested timeout.
+    """Return the first known of these timeouts: the negotiated one, ``declared``, and the requested one.
 
-    ``declared`` is the value, in seconds, that the servers grant according to the user.
+    ``declared`` is the timeout, in seconds, that the user states the servers will grant.
     """
     negotiated = negotiated_timeout_of(client)
     if negotiated is not None:

@@ -62,7 +62,6 @@ class BufferedSocket:
         return taken
 
     def send(self, data: Any) -> int:
-        """Buffer all of ``data`` until the next `flush`."""
         self._out += data
         return len(data)
 
@@ -93,7 +92,6 @@ class BufferedSocket:
 
     @property
     def wants(self) -> int:
-        """The events to poll for."""
         return self._reading_wants | self._writing_wants if self._out else self._reading_wants
 
     def announce(self) -> None:
@@ -184,7 +182,7 @@ def connect_socket(
 ) -> socket.socket:
     """Return a connected socket. With ``tls``, also perform the handshake with ``name`` as the server's host name.
 
-    Apart from the DNS lookup, this takes at most ``timeout`` seconds, and less after a stop. Raises OSError.
+    Apart from DNS, this takes at most ``timeout`` seconds, or less if the client is stopped. Raises OSError.
     """
     deadline = time.monotonic() + timeout
     failure: OSError | None = None

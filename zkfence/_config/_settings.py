@@ -21,7 +21,7 @@ from .._core._layout import Layout
 from .._session._acl import check_acl
 from ._acl_text import parse_acl
 
-# None of these may be a variable that `zkfence run` exports: a nested command would take it for configuration.
+# None of these may be a variable that `zkfence run` exports, or a nested command would read it as configuration.
 VARIABLES: Final = {
     "hosts": "ZKFENCE_ZK",
     "namespace": "ZKFENCE_NAMESPACE",
@@ -61,7 +61,8 @@ class Config:
     keyfile_password: str | None = field(default=None, repr=False)
     check_hostname: bool = True
     verify: bool = True
-    secrets: Mapping[str, Secret] = field(default_factory=dict, repr=False, compare=False)  # from the environment
+    # secrets that were configured in the environment
+    secrets: Mapping[str, Secret] = field(default_factory=dict, repr=False, compare=False)
 
     def credentials(self) -> tuple[Sequence[tuple[str, str]], Mapping[str, str] | None]:
         """Return ``auth`` and ``sasl``. Reads their files on every call, and raises `ValueError` if one is unusable."""
@@ -99,12 +100,11 @@ def load(arguments: Mapping[str, Any], *, environment: bool) -> Config:
 
 
 def namespace_of(client: object, namespace: str | None) -> str:
-    """Return ``namespace``, or else the one that the client was configured with."""
     return getattr(client, "_zkfence_namespace", Config.namespace) if namespace is None else namespace
 
 
 def parse(name: str, text: str, source: str) -> Any:
-    """Convert the text of the flag or variable ``source``. Errors never quote a secret."""
+    """Parse the value of setting ``name``. Errors name its flag or variable, ``source``, and never quote a secret."""
     if name in ("ca", "certfile", "keyfile"):
         input_file(text, source)
     elif name == "namespace":

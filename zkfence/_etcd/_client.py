@@ -41,7 +41,8 @@ _PERMISSION_DENIED: Final = 7
 _UNAUTHENTICATED: Final = 16
 # CANCELLED, UNKNOWN ("raft proposal dropped"), DEADLINE_EXCEEDED, INTERNAL (a broken stream), UNAVAILABLE
 _TRANSIENT_CODES: Final = frozenset({1, 2, 4, 13, 14})
-_TRANSIENT_MESSAGES: Final = ("etcdserver: not leader", "etcdserver: too many requests")  # their codes are ambiguous
+# These errors are matched by message, because their status codes are ambiguous.
+_TRANSIENT_MESSAGES: Final = ("etcdserver: not leader", "etcdserver: too many requests")
 _NO_USER: Final = "etcdserver: user name is empty"  # returned once authentication is enabled
 _OLD_TOKEN: Final = "revision of auth store is old"  # a JWT is invalidated by any change to a user or role
 
@@ -87,9 +88,7 @@ class EtcdClient:
         clients[id(self)] = self
 
     def _connect(self) -> None:
-        """Set up connections once per process. A forked child holds no locks and must not read its parent's
-        responses.
-        """
+        """Create the connections once per process. A forked child must not share its parent's connections or locks."""
         if self._owner == os.getpid():
             return
         self._is_closed = False
@@ -130,14 +129,14 @@ class EtcdClient:
             connections.close()
 
     def ask(self, method: str, request: Mapping[str, object], until: float, *, unless: int | None = None) -> Any:
-        """Send a request and return the response, or ``None`` if etcd returns the status code ``unless``.
+        """Send a request and return the response, or ``None`` if it fails with the status code given as ``unless``.
 
-        Transient errors are retried until the deadline ``until``, so the request must be idempotent. Raises
-        `NotConnected` at the deadline, `AccessDenied` or `EtcdFailed`.
+        Transient errors are retried until the deadline, so the request must be idempotent. Raises `NotConnected` at the
+        deadline, `AccessDenied` or `EtcdFailed`.
         """
         failure: Exception | None = None
         for attempt in itertools.count():
-            if self._is_closed and method != "lease/revoke":  # a waiter must not replace its revoked lease
+            if self._is_closed and method != "lease/revoke":  # after close(), a waiter must not create a new lease
                 raise NotConnected(CLOSED)
             left = until - now()
             if left <= 0:
@@ -160,7 +159,7 @@ class EtcdClient:
                 else:
                     raise
                 failure = error
-            if self._server_index == index:  # unless another thread has already failed over
+            if self._server_index == index:  # another thread may have failed over already
                 self._server_index += 1
             if attempt == len(self._connections):
                 _log.warning("no etcd server responds (%r): %s", self, failure)
@@ -173,7 +172,7 @@ class EtcdClient:
         _interruptibly(self._watch, key, revision, until)
 
     def _watch(self, key: str, revision: int, until: float) -> None:
-        # Not revision + 1: a compaction at exactly the start revision drops its deletion without cancelling the watch.
+        # Start at revision, not revision + 1: if etcd compacts at the start revision, it silently drops that deletion.
         request = {"create_request": {"key": key, "start_revision": str(revision), "filters": ["NOPUT"]}}
         with (
             contextlib.suppress(HTTPError, ValueError),  # a proxy's response may not be JSON
@@ -183,7 +182,7 @@ class EtcdClient:
                 result = json.loads(message).get("result", {})
                 if result.get("events"):
                     return
-                if result.get("canceled"):  # compacted, or the login has expired: the stream would stay silent
+                if result.get("canceled"):  # after a compaction or an expired login, no more events arrive
                     break
         time.sleep(max(0.0, min(_RETRY_DELAY, until - now())))
 
@@ -217,9 +216,7 @@ class EtcdClient:
 
 
 def _interruptibly(call: Callable[..., Any], *arguments: object) -> Any:
-    """Run ``call`` outside the main thread, where urllib3 would mistake a signal handler's `TimeoutError` for its
-    own.
-    """
+    """Run ``call`` off the main thread, so that urllib3 cannot catch a `TimeoutError` raised by a signal handler."""
     if current_thread() is not main_thread() or sys.is_finalizing():
         return call(*arguments)
     outcomes: SimpleQueue[Any] = SimpleQueue()
@@ -231,7 +228,8 @@ def _interruptibly(call: Callable[..., Any], *arguments: object) -> Any:
             outcomes.put(error)
 
     try:
-        _thread.start_new_thread(run, ())  # Thread.start() waits, and a handler's RuntimeError would be caught below
+        # Not Thread.start(): it blocks, so a RuntimeError from a signal handler could be caught below.
+        _thread.start_new_thread(run, ())
     except RuntimeError:  # no thread is available, for example at exit
         run()
     if isinstance(outcome := outcomes.get(), BaseException):
@@ -263,7 +261,6 @@ def _parse_response(response: urllib3.BaseHTTPResponse) -> Any:
 
 
 def _parse_endpoint(endpoint: str, has_tls: bool) -> tuple[bool, str, int]:
-    """Parse an endpoint into (uses TLS, host, port)."""
     with contextlib.suppress(ValueError):  # invalid port
         scheme = "https" if has_tls else "http"
         parts = urlsplit(endpoint if "://" in endpoint else f"{scheme}://{endpoint}")
@@ -277,5 +274,4 @@ def _parse_endpoint(endpoint: str, has_tls: bool) -> tuple[bool, str, int]:
 
 
 def encode(text: str) -> str:
-    """Encode a key or value in base64, as the gateway requires."""
     return b64encode(text.encode()).decode()

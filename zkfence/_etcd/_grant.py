@@ -66,7 +66,7 @@ class EtcdLease:
                 return True
 
     def revoke(self) -> None:
-        """Revoke the lease. If etcd does not respond, it expires."""
+        """Revoke the lease. If etcd does not respond, the lease is left to expire."""
         try:
             self._client.ask("lease/revoke", {"ID": self.id}, now() + _REQUEST_TIMEOUT, unless=NOT_FOUND)
         except LockError as error:
@@ -78,7 +78,7 @@ class EtcdLease:
         threading.Thread(target=self.revoke, name="zkfence-etcd-revoke").start()
 
     def _extend(self, sent_at: float) -> None:
-        """Extend the local deadline, counting from the send time. etcd counts from the later time of receipt."""
+        """Extend the local deadline from the send time. That is safe because etcd counts from the time of receipt."""
         self.ends_at = max(self.ends_at, sent_at + self._ttl * _SAFE_FRACTION)
         self.renew_at = sent_at + self.interval
 
@@ -109,7 +109,7 @@ class EtcdGrant(BlockingGrant):
         self._lease = lease
         self._events = events
         self._stamps: dict[str, Stamps] = {}
-        self._state_lock = threading.RLock()  # a signal handler may release, or close the client
+        self._state_lock = threading.RLock()  # reentrant, since a signal handler may call release() or close()
         self._lost = threading.Event()
         self._ended = threading.Event()  # lost or released
         self._is_released = False
@@ -119,7 +119,7 @@ class EtcdGrant(BlockingGrant):
         self._pid = os.getpid()
         client.held[lease.key] = threading.current_thread()
         client._leases[lease.id] = self._lose
-        if client._is_closed:  # closed since etcd's last response
+        if client._is_closed:  # the client was closed after etcd's last response
             self._lose(CLOSED)
         threading.Thread(target=self._keep_alive, name="zkfence-etcd-lease", daemon=True).start()
 
@@ -250,7 +250,7 @@ class EtcdGrant(BlockingGrant):
     def _keep_alive(self) -> None:
         """Renew the lease until the grant is released or lost, and report its expiry on time.
 
-        Each renewal runs in a separate thread, so a hung request or DNS lookup delays neither.
+        Each renewal has its own thread, so a hung request or DNS lookup cannot delay later renewals or the report.
         """
         renew_at = self._lease.renew_at
         while not self._ended.wait(max(0.0, min(renew_at, self._lease.ends_at) - now())):

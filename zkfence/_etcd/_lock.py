@@ -58,8 +58,9 @@ class EtcdLock:
         info: str = "",
         raise_if_lost: bool = False,
     ) -> None:
-        """``ttl`` is the time after which etcd frees an unresponsive worker's lock, in whole seconds; etcd may extend
-        it. ``namespace`` is the key prefix. See `zkfence.FencedLock` for ``info`` and ``raise_if_lost``.
+        """Create the lock. See `zkfence.FencedLock` for ``info`` and ``raise_if_lost``. ``namespace`` is the key
+        prefix. etcd frees an unresponsive worker's lock after ``ttl`` (whole seconds), or later if it extends the
+        lease.
         """
         if not isinstance(client, EtcdClient):
             raise TypeError(f"the first argument must be an EtcdClient, got {client!r}")
@@ -108,9 +109,9 @@ class EtcdLock:
         return grant
 
     def __exit__(self, *exception: Any) -> None:
-        """Release the block's grant. A web framework may exit the block in a different thread than it entered."""
+        """Release the block's grant. Web frameworks may call this from a different thread than ``__enter__``."""
         own = [entered for entered in self._entered if entered[0] is threading.current_thread()]
-        left = own[-1] if own else self._entered[0]  # otherwise the oldest, which was lost if newer grants exist
+        left = own[-1] if own else self._entered[0]  # fall back to the oldest grant; if newer ones exist, it was lost
         self._entered.remove(left)
         left[1].__exit__(*exception)
 
@@ -163,9 +164,7 @@ class EtcdLock:
             raise NoAnswer(self.name, timeout, servers="etcd") from error
 
     def _enqueue(self, lease: EtcdLease, until: float) -> _Queue:
-        """Create this contender's key if it is missing, and read the head of the queue, in one idempotent
-        transaction.
-        """
+        """Create this contender's key if missing and read the head of the queue, in one idempotent transaction."""
         own, identity = encode(lease.key), encode(f"{self._namespace}/id")
         details = {"host": _HOST, "pid": os.getpid(), "info": self._info, "since": time.time()}
         put = {"key": own, "value": encode(json.dumps(details)), "lease": lease.id}
@@ -202,7 +201,7 @@ class EtcdLock:
             response = self._client.ask("kv/range", {"key": key} | older, until)  # a watch can miss the deletion
 
     def _current_holder(self, queue: _Queue) -> Contender:
-        """Return the current holder for a timeout error. Fall back to the one in ``queue``, which may be outdated."""
+        """Return the current holder, for `LockTimeout`. If the lookup fails, return the last known holder."""
         with contextlib.suppress(LockError):
             found = self._client.ask("kv/range", self._keys("ASCEND", limit=1), now() + _HOLDER_LOOKUP_TIMEOUT)
             for first in found.get("kvs", []):

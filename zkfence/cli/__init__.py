@@ -51,7 +51,7 @@ def main() -> None:
 
 
 def _undo_locale_coercion() -> None:
-    """Undo the LC_CTYPE that Python sets in the C locale (PEP 538), so that child processes do not inherit it."""
+    """Restore LC_CTYPE, which Python overrides in the C locale (PEP 538), so that subprocesses get the original."""
     if os.environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
         with contextlib.suppress(OSError):  # only Linux keeps the original environment
             original = Path("/proc/self/environ").read_bytes().split(b"\0")

@@ -11,7 +11,6 @@ _ASCII: Final = {"┌": "+", "└": "+", "│": "|", "─": "-", "▒": "#", "�
 
 
 def _replace_unencodable(error: UnicodeError) -> tuple[str, int]:
-    """Replace unencodable characters with ASCII equivalents, or else with backslash escapes."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
     text = error.object[error.start : error.end]

@@ -40,7 +40,7 @@ def show(name: str | None = None) -> int:
 
 
 def _printable(name: str) -> str:
-    """Quote a page name, but hide anything else, such as a misplaced store URL with its password."""
+    """Return ``name`` for an error message. Hide it unless it looks like a page name, since it may hold a password."""
     return repr(name) if re.fullmatch(r"[\w./-]*", name) else "name"
 
 

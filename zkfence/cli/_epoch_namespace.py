@@ -16,7 +16,7 @@ from ._output import Output, confirm, fail
 from ._progress import progress
 from ._zookeeper import with_config, zookeeper
 
-_MAX_SHOWN: Final = 10  # locks in text output
+_MAX_SHOWN: Final = 10  # maximum number of locks listed in text output
 _EXIT_REMAINING = 3
 
 RAISE_HELP: Final = """\
@@ -95,7 +95,7 @@ def show_id(config: Config) -> None:
 
 
 class _RepairCommand:
-    """One repair: shows the plan, prompts for confirmation, applies the plan and reports the result."""
+    """Shows a repair plan, prompts for confirmation, applies the plan and reports the result."""
 
     def __init__(self, above: Token, config: Config, namespace_id: str | None, as_json: bool) -> None:
         self._above = above

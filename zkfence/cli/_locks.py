@@ -41,7 +41,7 @@ _EXIT_PARTIAL: Final = 3
 _MIN_WATCH_INTERVAL: Final = 2.0  # seconds
 _WATCH_SLEEP_FACTOR: Final = 4  # --watch sleeps this many times as long as a refresh takes, to limit the load
 _RESERVED_LINES: Final = 5  # terminal lines that are not used for locks
-_MAX_SHOWN: Final = 5  # lock names in text output
+_MAX_SHOWN: Final = 5  # maximum number of lock names listed in text output
 
 locks: Final = typer.Typer(no_args_is_help=True, help="Inspect, break and clean up locks.")
 
@@ -74,9 +74,6 @@ Idle = Annotated[
         "--idle", metavar="DURATION", parser=_parse_idle, help="Minimum time since the last use, such as 12h or 30d."
     ),
 ]
-
-
-# --- list and show ----------------------------------------------------------------------------------------------
 
 
 @locks.command("list")
@@ -128,9 +125,6 @@ def show(lock: Lock, config: Config, as_json: Json = False) -> None:
         return
     width, _ = screen_size()
     typer.echo("\n".join(table(_QUEUE_COLUMNS, [_queue_row(each) for each in queue], width)))
-
-
-# --- break and tidy ---------------------------------------------------------------------------------------------
 
 
 @locks.command("break")
@@ -217,9 +211,6 @@ def _format_examples(names: Sequence[str]) -> str:
     return f": {shown}{more}" if names else ""
 
 
-# --- formatting -------------------------------------------------------------------------------------------------
-
-
 _COLUMNS: Final = (
     Column("LOCK", min_width=30),
     Column("WAITING", is_number=True),
@@ -268,7 +259,7 @@ def _process(contender: Contender) -> str:
 
 
 def _held_for(holder: Contender) -> str:
-    """Format the hold time. If the holder has not recorded its grant time yet, show the age of its node as a bound."""
+    """Format the hold time. If the grant time is not published yet, show the node's age as an upper bound."""
     return ("<" if holder.held_since is None else "") + _format_duration(time.time() - held_since(holder))
 
 

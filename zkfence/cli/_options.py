@@ -20,7 +20,7 @@ class WrapperCommand(typer.core.TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         if "--" not in args:
             found, *_ = self.make_parser(ctx).parse_args(list(args))
-            # Otherwise `zkfence run LOCK df -h` would print our help and report success without running anything.
+            # Without this check, `zkfence run LOCK df -h` would print our help and exit with 0 without running df.
             if found.get("help") and isinstance(words := found.get("words"), tuple) and words:
                 raise typer.BadParameter(f"put `--` before {words[0]}, so that its options are passed to it", ctx)
         return super().parse_args(ctx, args)
@@ -41,7 +41,6 @@ def parse_token(text: str) -> Token:
 
 
 def parse_duration(text: str | float) -> float:
-    """Parse a duration option into seconds."""
     try:
         return seconds(text, "the value")
     except ValueError as error:
@@ -49,7 +48,6 @@ def parse_duration(text: str | float) -> float:
 
 
 def require_expected(token: Token | None, hint: str) -> Token:
-    """Return the ``--expect`` token, or raise a usage error with ``hint`` if it is missing."""
     if token is None:
         raise typer.BadParameter(f"--expect is missing: {hint}")
     return token

@@ -28,7 +28,6 @@ class Output:
 
 
 def confirm(yes: bool) -> None:
-    """Prompt for confirmation unless ``--yes`` was passed, and exit if the user declines."""
     if not yes and not typer.confirm("Continue?", err=True):
         fail("Aborted. No changes were made.")
 
@@ -39,7 +38,7 @@ def fail(reason: str) -> NoReturn:
 
 
 def mask_secrets(message: str, arguments: Iterable[str]) -> str:
-    """Mask the passwords of store URLs in ``message``, which may quote a misplaced one from ``arguments``."""
+    """Mask the password of any store URL in ``arguments`` that the error ``message`` quotes."""
     from zkfence_receivers._urls._parse import masked
 
     for argument in arguments:

@@ -1,4 +1,4 @@
-"""``zkfence put`` and ``zkfence get``: streams for shell scripts."""
+"""``zkfence put`` and ``zkfence get``, which let shell scripts write and read a resource."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def put(
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # so that the upload is discarded
     with _open_store(os.environ[_RUN_STORE]) as store:
         token, lock, holder, resource = (os.getenv(f"ZKFENCE_{n}", "") for n in ("TOKEN", "LOCK", "HOLDER", "RESOURCE"))
-        # Do not claim again: that would hide that a restored store has lost the claim made by `zkfence run`.
+        # Do not claim again. If a restore has erased the claim made by `zkfence run`, a new claim would hide the loss.
         with Handle(store, resource, Stamps(Stamp(Token.parse(token), lock, holder))).open("wb") as target:
             if words:
                 _copy_output(words, target)
@@ -80,13 +80,12 @@ def get(
     Under `zkfence run --store`, the resource and the store default to the claimed ones. The exit status is 3 if the
     resource has no data, and 1 for other failures.
     """
-    if sys.stdout is None:  # its descriptor would be reused, perhaps for the connection to the store
+    if sys.stdout is None:  # descriptor 1 is closed and could be reused, for example by the store connection
         fail("standard output is closed")
     with _open_store(url, read_only=True) as store:
         snapshot = store.snapshot(resource)
         if path and snapshot and snapshot.files == [snapshot.path] and kind_of(url) == "file":
-            # Reopen the store writable, to link the version so that its path survives the next write. Only its owner
-            # can.
+            # Reopen the store for writing, which only its owner can do, to create a link that outlives the next write.
             with suppress(UnsafeStore), open_receiver(url) as owned:
                 snapshot = owned.snapshot(resource)
         if snapshot is None:

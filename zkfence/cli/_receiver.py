@@ -132,7 +132,7 @@ def adopt(
             output.echo("Make sure that no program still writes this data without zkfence: it would not be fenced.")
             confirm(yes)
     if not dry_run:
-        store.initialize()  # the directory may hold data without being a store yet
+        store.initialize()  # the directory may contain data but not be initialized as a store yet
         with store.open(unchecked=True) as (receiver, _):
             receiver.adopt(resource, using)
     output.print_json({"resource": resource, "lock": using.lock, "token": str(using.token), "dry_run": dry_run})
@@ -176,7 +176,7 @@ def reset_mark(
 
 
 def _data_summary(store: StoreAdapter, receiver: Receiver, resource: str) -> dict[str, Any]:
-    """Return the size of the resource's data as ``bytes``, or a description as ``instead`` if it has no plain size."""
+    """Return the data's size in the key ``bytes``. If there is no plain size, the key ``instead`` describes it."""
     instead = store.describe_data(resource)
     if instead is not None:
         return {"bytes": None, "instead": instead}
@@ -263,7 +263,7 @@ def _exit_on_error() -> Iterator[None]:
 
 
 def _add_commands(group: typer.Typer, words: str, kind: type[StoreAdapter] | None = None) -> None:
-    """Add the store commands to ``group``, invoked as ``words``. Without ``kind``, the URL selects the store type."""
+    """Add the store commands to ``group``. ``words`` is its command line. If ``kind`` is ``None``, the URL sets it."""
     for name, (command, rest) in _COMMANDS.items():
         summary, _, more = (inspect.getdoc(command) or "").partition("\n\n")
         if kind is not None and command is check:

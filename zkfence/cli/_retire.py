@@ -50,7 +50,8 @@ def retire(
         _retire.check_prefix(lock_prefix)
     except InvalidName as error:
         raise typer.BadParameter(str(error)) from error
-    unchecked = store.kind != "redis"  # opening Redis creates no store, and an evicted floor would admit stale writes
+    # Keep the checks for Redis: opening it creates no store, and evicting a floor would let stale writes through.
+    unchecked = store.kind != "redis"
     with store.open_read_only() if dry_run else store.open(unchecked=unchecked) as (receiver, where):
         receiver._check_retirement(all_upgraded=all_upgraded or dry_run)  # fail before connecting to ZooKeeper
         with zookeeper(config) as client, progress("reading locks") as update:

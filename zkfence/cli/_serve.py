@@ -149,7 +149,7 @@ def _serve(
             server.should_exit = True
 
         for signum in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(signum, request_exit)  # uvicorn takes over, and re-raises the signal after shutdown
+            signal.signal(signum, request_exit)  # uvicorn replaces this handler, and calls it again after shutdown
         metrics_url = None if metrics_address is None else serve_metrics(*metrics_address)
         typer.echo(f"serving {where} at {'http' if tls is None else 'https'}://{address}", err=True)
         if metrics_url is not None:

@@ -50,7 +50,6 @@ class ConnectionLimiter:
         self._connections: dict[Any, None] = {}  # uvicorn's protocol objects, least recently active first
 
     def wrap_protocol(self, protocol: Any) -> type[asyncio.Protocol]:
-        """Return a subclass of uvicorn's HTTP ``protocol`` that tracks its connection."""
         limiter = self
 
         class TrackedProtocol(protocol):  # type: ignore[misc]  # the base class depends on the installed HTTP parser
@@ -72,7 +71,6 @@ class ConnectionLimiter:
         return TrackedProtocol
 
     def wrap_application(self, application: ASGIApp) -> ASGIApp:
-        """Wrap ``application`` so that requests over the limit are rejected."""
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
             if len(self._connections) > self._max_connections and scope["path"] != HEALTH:

@@ -37,5 +37,4 @@ def _cell(column: Column, width: int, text: str) -> str:
 
 
 def screen_size() -> tuple[int | None, int | None]:
-    """Return the terminal's columns and lines, or ``(None, None)`` if stdout is not a terminal."""
     return get_terminal_size() if sys.stdout.isatty() else (None, None)

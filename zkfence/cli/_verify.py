@@ -19,10 +19,10 @@ from zkfence_receivers import Token
 
 from ._output import mask_secrets
 
-_MAX_SHOWN: Final = 10  # violations in text output
+_MAX_SHOWN: Final = 10  # maximum number of violations listed in text output
 _EXIT_VIOLATIONS, _EXIT_INVALID = 1, 2
 _UNKNOWN: Final = "outcome unknown"
-_MAX_DETAIL: Final = 24  # characters shown of the data that a request added
+_MAX_DETAIL: Final = 24  # maximum number of characters shown of appended data
 
 Histories = Annotated[list[Path], typer.Argument(metavar="HISTORY", help="History files or directories.")]
 ZooKeeper = Annotated[
@@ -92,7 +92,7 @@ def _show(history: History, report: Report, zk_log: Sequence[Path]) -> None:
 
 
 def show_violations(report: Report, violations: Sequence[Violation], console: Console) -> None:
-    """Print the first of ``violations``, which belong to ``report``, each with a timeline of its evidence."""
+    """Print the first few ``violations`` of ``report``, each with a timeline of its evidence."""
     for number, violation in enumerate(violations[:_MAX_SHOWN], 1):
         console.print()
         console.print(Text(f"{number}. {violation.invariant}: {violation.subject}", "bold red"))

@@ -1,4 +1,4 @@
-"""The ZooKeeper options that commands share, and the connection that they describe."""
+"""The ZooKeeper options that commands share, and a helper that connects with them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _FLAGS: Final = {
 def with_config(command: Callable[..., None], *, only_if: str = "") -> Callable[..., None]:
     """Replace the command's ``config: Config`` parameter with the ZooKeeper options.
 
-    ``only_if`` names a boolean parameter without which the command does not use ZooKeeper: ``config`` is then ``None``.
+    ``only_if`` names a boolean parameter. If that parameter is false, ZooKeeper is not used and ``config`` is ``None``.
     """
 
     @wraps(command)
@@ -73,7 +73,7 @@ def _load(flags: dict[str, Any]) -> Config:
 
 @contextmanager
 def zookeeper(config: Config) -> Iterator[Client]:
-    """Yield a client. Errors become a message and exit status 1."""
+    """Yield a connected client. On an error, print a message and exit with status 1."""
     # Log zkfence's INFO records, which include the audit line, but only errors from kazoo.
     logging.basicConfig(format="%(asctime)s %(name)s %(message)s", level=logging.ERROR)
     logging.getLogger("zkfence").setLevel(logging.INFO)

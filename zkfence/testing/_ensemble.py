@@ -203,7 +203,6 @@ class LocalEnsemble:
             node.wait_until_serving(_START_TIMEOUT)
 
     def _create_nodes(self, workspace: Workspace, installation: Installation) -> list[LocalNode]:
-        """Create a directory and a configuration file for each server."""
         ports = free_ports(3 * self._size)
         client_ports, peer_ports = ports[: self._size], ports[self._size :]
         peers = {
@@ -258,7 +257,6 @@ class LocalEnsemble:
 
 @contextlib.contextmanager
 def started_client(session_timeout: float, connect_timeout: float, options: Mapping[str, Any]) -> Iterator[KazooClient]:
-    """Yield a started KazooClient, and close it on exit. See `LocalEnsemble.client`."""
     from kazoo.client import KazooClient
 
     retry = {"max_tries": -1, "delay": 0.05, "max_delay": 0.5}

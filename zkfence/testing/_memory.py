@@ -65,7 +65,7 @@ class MemoryZooKeeper:
         if self._loop:
             raise ServerFailed("this MemoryZooKeeper was already started; call stop() first")
         listener = self._listen()
-        # asyncio sets it only on sockets that it creates
+        # asyncio sets TCP_NODELAY only on sockets that it creates.
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         runner, stopped = asyncio.Runner(loop_factory=asyncio.new_event_loop), asyncio.Event()
         self._loop, self._stopped = runner.get_loop(), stopped
@@ -166,6 +166,5 @@ class MemoryZooKeeper:
 
 
 def _held_on(session_ids: set[int]) -> list[Holding]:
-    """Return the locks that this process holds in the given sessions."""
     ours = [session for session in Session.all() if session.session_id in session_ids]
     return [holding for session in ours for holding in HeldLocks.of(session).all()]

@@ -41,7 +41,7 @@ class MemorySession:
     password: bytes
     timeout: int  # in milliseconds
     last_seen: float = 0.0  # on the event loop's clock
-    connection: MemoryConnection | None = None  # the most recent one, even if it is closed
+    connection: MemoryConnection | None = None  # the most recent connection, even if it is closed
 
     def disconnect(self) -> None:
         if self.connection:
@@ -95,7 +95,6 @@ class MemoryServer:
         self.end_session(session)
 
     def end_session(self, session: MemorySession) -> None:
-        """Remove a session and delete its ephemeral nodes."""
         if self.sessions.pop(session.id, None) is None:
             return
         transaction = self._begin(session)
@@ -113,7 +112,7 @@ class MemoryServer:
         return response
 
     def _remove_containers(self) -> None:
-        """Periodically remove empty containers. As in ZooKeeper, a parent emptied by this pass waits for the next."""
+        """Periodically remove empty containers. As in ZooKeeper, each pass removes only one level of nesting."""
         paths, self._emptied = self._emptied, set()
         for path in paths:
             if path in self.nodes and self.nodes[path].is_removable:
@@ -156,8 +155,6 @@ class MemoryServer:
 
 
 class MemoryConnection(asyncio.Protocol):
-    """One client's connection, and its watches."""
-
     _transport: asyncio.Transport
 
     def __init__(self, server: MemoryServer) -> None:

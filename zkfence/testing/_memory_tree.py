@@ -30,7 +30,7 @@ class Watch(Enum):
 
 
 class WatchEvent(Enum):
-    """A type of watch event, with ZooKeeper's number for it and the kinds of watches that it fires."""
+    """A watch event type. Each value is ZooKeeper's event code, followed by the kinds of watches that it triggers."""
 
     CREATED = 1, Watch.DATA
     DELETED = 2, Watch.DATA, Watch.CHILDREN

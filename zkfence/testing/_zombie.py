@@ -201,7 +201,6 @@ def _contenders(zk: KazooClient, lock_name: str, namespace: str) -> Iterator[str
 
 
 def _pid_of(zk: KazooClient, path: str) -> object:
-    """Return the pid in a contender's data, or ``None`` if the node was deleted or contains no pid."""
     from kazoo.exceptions import NoNodeError
 
     try:

@@ -1,4 +1,4 @@
-"""The checker, which finds the violations that a history proves."""
+"""The checker, which finds invariant violations in a history."""
 
 from __future__ import annotations
 

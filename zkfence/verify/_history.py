@@ -49,7 +49,7 @@ def read_history(*sources: str | os.PathLike[str]) -> History:
     history = History()
     clocks: dict[object, Path] = {}
     was_enabled = gc.isenabled()
-    gc.disable()  # this creates millions of objects and no garbage
+    gc.disable()  # parsing creates millions of objects and no garbage
     try:
         for path in _files(sources):
             history.files.append(path)
@@ -126,7 +126,8 @@ def _parse(lines: list[bytes]) -> Iterator[dict[str, Any] | None]:
         events = json.loads(b"[" + b",".join(lines) + b"]", parse_float=_number)
     except ValueError:
         events = []
-    return iter(events) if len(events) == len(lines) else map(_event, lines)  # per line, to locate the error
+    # if the batch failed, parse each line to locate the error
+    return iter(events) if len(events) == len(lines) else map(_event, lines)
 
 
 def _event(line: bytes) -> dict[str, Any] | None:
@@ -145,7 +146,6 @@ def _number(text: str) -> float:
 
 
 def _is_torn(line: bytes) -> bool:
-    """Return whether an unterminated last line is incomplete JSON."""
     try:
         _event(line)
     except ValueError:
@@ -154,7 +154,6 @@ def _is_torn(line: bytes) -> bool:
 
 
 def to_micros(seconds: float) -> int:
-    """Convert a time on zkfence's clock from seconds to microseconds, the unit of histories."""
     return int(seconds * 1e6)
 
 
@@ -181,7 +180,6 @@ class Journal:
         )  # fmt: skip
 
     def begin(self, action: str, fields: dict[str, object]) -> int:
-        """Record an invocation and return its id."""
         number = next(self._numbers)
         self._write({"event": "invoke", "time": to_micros(_lease.now()), "id": number, "action": action, **fields})
         return number
@@ -222,6 +220,4 @@ class Invocation:
 
 
 class Invoke(Protocol):
-    """The signature of `Recorder.invoke`, which records the start of an operation."""
-
     def __call__(self, action: str, **fields: object) -> Invocation: ...

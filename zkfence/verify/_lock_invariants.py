@@ -71,7 +71,7 @@ def count_late(grants: Sequence[Operation]) -> int:
 
 
 def check_deadlines(lock: str, calls: Sequence[Operation]) -> Iterator[Violation]:
-    """Yield a violation for each acquisition or guarded call that started after the grant's deadline and succeeded."""
+    """Yield a violation for each acquire, check or stamp call that succeeded but started after the grant's deadline."""
     for call in calls:
         late = call.invoked - call.fields.get("deadline", call.invoked)
         if late > 0:
@@ -97,7 +97,7 @@ def check_queue(
     for grant in grants:
         path = grant.fields.get("node")
         if path is None or path.rpartition("/")[0] not in nodes.counters:
-            continue  # older than the start of the log
+            continue  # the node is older than the start of the log
         node = nodes.by_owner.get((path, int(grant.fields["session"], 16)))
         if node is None or node.token != grant.token:
             text = f"token {dotted(grant.token)} does not match any node created by its session"
@@ -112,9 +112,9 @@ def check_queue(
 def _check_expiry(
     lock: str, owned: Sequence[tuple[Operation, LoggedNode]], guarded: Sequence[Operation]
 ) -> Iterator[Violation]:
-    """Yield a violation for each guarded call that succeeded after its session expired and a successor was granted.
+    """Yield a violation for each check or stamp call that succeeded after session expiry and the next grant.
 
-    A holder must detect expiry by its own clock. Deleted nodes are exempt, since their holders are notified late.
+    A holder must detect expiry by its own clock. Explicitly deleted nodes are exempt: their holders are notified late.
     """
     expired = {grant.token for grant, node in owned if node.expired}
     writers = sorted((grant for grant, _ in owned if not grant.reads), key=lambda grant: grant.token)
@@ -143,7 +143,7 @@ def _check_exclusion(lock: str, owned: Sequence[tuple[Operation, LoggedNode]], n
         blocker = (last_writer if grant.reads else last_to_leave)[before] if before >= 0 else None
         if blocker is None or blocker.deleted < node.created:
             continue
-        # A node created before the blocker's deletion proves that the blocker existed when that acquisition started.
+        # If a node was created before the blocker was deleted, the blocker still existed when its acquisition started.
         witness = bisect_left(creations, blocker.deleted) - 1
         proof = youngest[witness] if witness >= 0 else None
         is_late = proof is not None and proof.invoked > grant.completed

@@ -14,7 +14,7 @@ FOREVER: Final = 2**63  # the completion time, in microseconds, of an operation 
 NOTHING: Final = "-"  # the value of a resource without data
 
 Outcome: TypeAlias = Literal["ok", "fail", "info"]
-"""As in Jepsen: applied, definitely not applied, or unknown (it may be applied at any time, or never)."""
+"""An operation's outcome, as in Jepsen: applied, definitely not applied, or unknown (it may still be applied)."""
 
 
 _CHECKED_ACTIONS: Final = frozenset(
@@ -29,7 +29,6 @@ _TYPES: Final = {
 
 
 def _check_types(event: dict[str, Any]) -> None:
-    """Raise ValueError if a field has the wrong type for the history format."""
     for name, value in event.items():
         if name in _TYPES and type(value) not in _TYPES[name]:
             raise ValueError(

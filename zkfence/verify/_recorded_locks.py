@@ -20,8 +20,6 @@ T = TypeVar("T")
 
 
 class _Grant:
-    """Base class for the blocking and asyncio grant proxies."""
-
     def __init__(self, invoke: Invoke, grant: Any) -> None:
         self._invoke = invoke
         self._grant = grant
@@ -106,8 +104,6 @@ class RecordedAsyncGrant(_Grant):
 
 
 class _Lock:
-    """Base class for the blocking and asyncio lock proxies."""
-
     def __init__(self, invoke: Invoke, lock: Any) -> None:
         self._invoke = invoke
         self._lock = lock
@@ -129,7 +125,7 @@ class _Lock:
             raise
 
     def _leave(self, owner: object) -> Any:
-        """Pop the grant of a `with` block, which may exit in a different thread than it was entered in."""
+        """Pop the grant of a `with` block. The block may be entered in one thread and exited in another."""
         grants = self._entered.get(owner) or next(iter(self._entered.values()))
         grant = grants.pop()
         self._entered = {owner: grants for owner, grants in self._entered.items() if grants}
@@ -205,16 +201,16 @@ def _granted(grant: Any) -> dict[str, object]:
 
 
 def _lock_id(grant: Any) -> str:
-    """Return the lock's identifier as it appears in stamps."""
     if isinstance(grant, GrantBase):
         return f"{grant._holding.granted.namespace_id}/{grant.lock_name}"
     return grant._stamp.lock  # type: ignore[no-any-return]
 
 
 def _deadline(grant: Any) -> dict[str, object]:
-    """Return the grant's deadline as a history field. It never decreases, so it also bounds the deadline before a call.
+    """Return the grant's deadline as a history field, or no field if the grant is lost or released.
 
-    Return no field for a lost or released grant, since the deadline may belong to the client's next session.
+    Deadlines never decrease, so one read after a call is an upper bound for the deadline before the call. After a loss,
+    the deadline may belong to the client's next session.
     """
     if isinstance(grant, GrantBase):
         deadline, is_held = grant._holding.session.deadline, grant._holding.state is HoldingState.HELD

@@ -44,7 +44,7 @@ class _Requests:
 
     @contextmanager
     def recorded(self, request: Request) -> Iterator[Callable[[Reply], None]]:
-        """Record the request that the block makes. Yields a callback that takes the reply."""
+        """Record ``request`` around the block. Yield a callback that the block must call with the reply."""
         invocation = self._invoke(request.action.value, **self._fields(request))
 
         def record_reply(reply: Reply) -> None:
@@ -130,7 +130,7 @@ def _record_errors(invocation: Invocation) -> Iterator[None]:
 
 
 def _floor_behind(error: Refused) -> int | None:
-    """Return the floor that may explain a rejection. A mark created under a floor has ``written`` just below it."""
+    """Return the floor that may explain a rejection. If a mark was created under a floor, ``written`` is floor - 1."""
     if error.mark is None:
         return error.floor if isinstance(error, StaleToken) else None
     after = (error.mark.written or 0) + 1

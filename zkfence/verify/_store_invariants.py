@@ -1,7 +1,7 @@
-"""Store invariants: checks that a receiver enforced the admission rule for one resource.
+"""Store invariants, which check that a receiver accepted and rejected the right requests for each resource.
 
-Requests overlap, and some have an unknown outcome. A request must respect everything acknowledged before it was sent,
-and its result may be explained by anything sent before its response.
+Requests overlap, and some have an unknown outcome. A request must be consistent with every request acknowledged before
+it was sent. Its result may be explained by any request sent before its response arrived.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ REFUSALS: Final = _STALE | {
 
 
 class _ProvenState(NamedTuple):
-    """The proven state of a resource at some time. A *number* combines a token and an op, and orders all requests."""
+    """Lower bounds on a resource's state at some time. Requests are ordered by a number that combines token and op."""
 
     mark: int = 0  # lower bound for the number of the store's mark
     marked_by: Operation | None = None
@@ -49,8 +49,6 @@ def _floor(operation: Operation) -> int:
 
 
 class ResourceCheck:
-    """The checker for the requests on one resource."""
-
     def __init__(self, resource: str, operations: Sequence[Operation]) -> None:
         self._resource = resource
         self._operations = operations
@@ -61,7 +59,7 @@ class ResourceCheck:
     def run(self) -> list[Violation]:
         """Check the requests in order of completion, and return the violations."""
         known = self._known
-        ends, states = [-1], [known]  # each proven state, and the time from which it holds
+        ends, states = [-1], [known]  # states[i] is known to hold from time ends[i]
         for request in sorted(self._operations, key=attrgetter("completed")):
             if request.completed == FOREVER:
                 break
@@ -79,8 +77,6 @@ class ResourceCheck:
 
     def _report(self, invariant: Invariant, text: str, *evidence: Operation | None) -> None:
         self._found.append(violation(invariant, self._resource, text, *evidence))
-
-    # --- accepted requests --------------------------------------------------------------------------------------
 
     def _accepted(self, request: Operation, before: _ProvenState) -> None:
         if request.action == "mark":
@@ -128,8 +124,6 @@ class ResourceCheck:
         elif number > known.change:
             self._known = _ProvenState(known.mark, known.marked_by, number, by)
 
-    # --- marks --------------------------------------------------------------------------------------------------
-
     def _observed_mark(self, observer: Operation, before: _ProvenState) -> None:
         """Check a mark that was returned by a query or reported in a rejection."""
         token = int(observer.fields.get("mark") or 0)
@@ -138,8 +132,6 @@ class ResourceCheck:
             text = f"the mark was {dotted(token)}, after {_describe(before.marked_by)}"
             self._report(Invariant.MARK_KEPT, text, before.marked_by, observer)
         self._raise_mark(token << _OP_BITS, observer)
-
-    # --- rejected requests -------------------------------------------------------------------------------------------
 
     def _failed(self, request: Operation, before: _ProvenState) -> None:
         if request.error == "MarkCorrupt":
@@ -198,8 +190,6 @@ class ResourceCheck:
             for each in requests:
                 first[each.lock] = min(each.invoked, first.get(each.lock, each.invoked))
         return first
-
-    # --- reads -------------------------------------------------------------------------------------------------------
 
     def _read(self, read: Operation, before: _ProvenState) -> None:
         """Check that a read returned the data of the last confirmed change, or of a later one that was in flight."""
@@ -331,7 +321,7 @@ def check_appends(resource: str, operations: Sequence[Operation]) -> Iterator[Vi
 def _last_state(certain: Sequence[Operation]) -> str:
     """Return the value of the last operation, or the longest known value if that operation overlapped another.
 
-    In a correct history, the longest value is the latest.
+    In a correct append-only history, the longest value is the latest.
     """
     last, *before = nlargest(2, certain, key=attrgetter("completed"))
     if before and before[0].completed >= last.invoked:

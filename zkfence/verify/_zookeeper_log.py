@@ -22,7 +22,7 @@ from ._history import HistoryError
 _MAGIC: Final = b"ZKLG"
 _VERSION: Final = 2
 _FILE_HEADER: Final = struct.Struct(">4siq")
-_RECORD: Final = struct.Struct(">qi")  # Adler-32 and size of a transaction; zeros follow the last one
+_RECORD: Final = struct.Struct(">qi")  # a transaction's Adler-32 checksum and size; the log ends with zeros
 _HEADER: Final = struct.Struct(">qiqqi")  # session, cxid, zxid, time, type
 _INT: Final = struct.Struct(">i")
 _CREATES: Final = frozenset({1, 15, 19, 21})  # create, create2, createContainer, createTTL

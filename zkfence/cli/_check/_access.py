@@ -33,7 +33,7 @@ def check_access(session: Session, layout: Layout, seconds: float, *, all_acls: 
 
 
 class _Scan:
-    """A breadth-first walk whose partial result is usable."""
+    """A breadth-first scan of the namespace's ACLs. If it is interrupted, the partial result is still usable."""
 
     def __init__(self, layout: Layout, budget: float) -> None:
         self._layout = layout

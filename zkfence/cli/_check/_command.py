@@ -128,7 +128,7 @@ def _time_left(deadline: float) -> float:
 
 
 def _show(finding: Finding, *, to_stderr: bool) -> None:
-    """Print a finding, wrapped on a terminal and on a single line otherwise."""
+    """Print a finding. Long lines are wrapped only on a terminal."""
     console = Console(stderr=to_stderr, highlight=False)
     if not console.file.isatty():
         console.width = _UNWRAPPED_WIDTH

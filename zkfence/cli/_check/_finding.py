@@ -23,8 +23,6 @@ class Status(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. ``advice`` explains how to fix a problem."""
-
     name: str
     status: Status
     found: str

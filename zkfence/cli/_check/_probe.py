@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 
 class Unhealthy(Exception):
-    """A server that this client cannot use. The arguments are the finding and the advice."""
+    """This client cannot use the server. ``args`` holds a description of the problem and advice on fixing it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +42,10 @@ class Probe:
         return text, local_port
 
     def _check_mismatch(self) -> None:
-        """Raise `Unhealthy` if the server and the client disagree about TLS. The other protocol is tried without
-        credentials, and a context that trusts no CA fails on any certificate."""
+        """Raise `Unhealthy` if only one of the client and the server uses TLS.
+
+        Retries with TLS toggled and no credentials. No CA is trusted, so a certificate error reveals a TLS server.
+        """
         other = replace(
             self, tls=None if self.tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), timeout=self.timeout / 2
         )

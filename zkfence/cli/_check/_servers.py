@@ -22,16 +22,14 @@ from ..._errors import LockError
 from ._finding import NOT_WHITELISTED, Finding, Status, in_thread
 from ._probe import Probe, Unhealthy
 
-_SAMPLES: Final = 3  # round trips, of which the median is reported
+_SAMPLES: Final = 3  # round trips to measure; the median is reported
 _SLOW_WRITE: Final = 1.0  # seconds
 _MIN_VERSION: Final = (3, 6)
 
 
 @dataclass(frozen=True, slots=True)
 class ServerState:
-    """The state of one server address. ``settings`` are the zoo.cfg values that it reports, and ``connections`` is
-    the number of connections from this host.
-    """
+    """One server address's state. ``settings`` has its zoo.cfg values. ``connections`` counts those from this host."""
 
     finding: Finding
     ip: str = ""
@@ -79,7 +77,6 @@ def check_quorum(servers: Sequence[ServerState]) -> Finding:
 
 
 def _check_host(host: str, port: int, timeout: float, config: Config) -> list[ServerState]:
-    """Check every address that ``host`` resolves to."""
     name = host_and_port(host, port)
     try:
         found = socket.getaddrinfo(host, port, 0, 0, socket.IPPROTO_TCP)
@@ -130,8 +127,9 @@ def _parse_fields(response: str, separator: str) -> dict[str, str]:
 
 
 def _count_connections(response: str, local_port: int) -> int | None:
-    """Count this host's other connections in a ``cons`` response. The server may see another address (NAT), so the
-    host is identified by the port of the probe's connection.
+    """Count this host's other connections in a ``cons`` response.
+
+    NAT may change the address that the server sees, so this host is identified by the probe's local port.
     """
     clients = re.findall(r"^ */(.+):(\d+)\[", response, re.MULTILINE)
     own = next((ip for ip, port in clients if int(port) == local_port), None)

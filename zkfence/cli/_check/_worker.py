@@ -44,16 +44,14 @@ from ._servers import ServerState
 _MAX_CLOCK_SKEW: Final = 1.0  # seconds
 _NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
 _OUTAGE_FACTOR: Final = 3  # locks survive an outage if the session timeout is this many times longer
-_MANY_NAMES: Final = 100_000  # a tenth of a server's default heap, at 1 kB each
+_MANY_NAMES: Final = 100_000  # lock names; at 1 kB each, they fill a tenth of a server's default heap
 _NO_VERSION: Final = 2**31 - 1  # a node version that never matches
 
 
 def check_as_worker(
     servers: Sequence[ServerState], layout: Layout, chroot: str, seconds: float, config: Config, *, all_acls: bool
 ) -> Iterator[Finding]:
-    """Connect to the available ``servers`` and yield the findings. The paths of ``layout`` start with ``chroot``,
-    which may not exist.
-    """
+    """Connect to the available servers and yield findings. ``layout`` includes ``chroot``, which may not exist."""
     serving = ",".join(dict.fromkeys(server.finding.name for server in servers if server.is_serving))
     deadline = time.monotonic() + seconds
 
@@ -124,7 +122,7 @@ def _check_timeout(client: Client, requested: float, servers: Sequence[ServerSta
 
 
 def _check_tick(session_timeout: float, servers: Sequence[ServerState]) -> Iterator[Finding]:
-    """Yield a warning if the servers' tickTime is too long for the lease's assumptions."""
+    """Yield a warning if the servers' tickTime is longer than the lease calculation assumes."""
     ticks = [int(server.settings["tickTime"]) / 1000 for server in servers if "tickTime" in server.settings]
     limit = longest_tick(session_timeout)
     if ticks and max(ticks) > limit:
@@ -189,7 +187,7 @@ def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[st
         inside = (path for path in (*layout.ancestors, layout.namespace) if len(path) > len(chroot))
         parent = yield from _last_existing(chroot or "/", *inside)
         lock = _child_path(parent, name)
-    # The ACL of new nodes must let this client use them too.
+    # Also check that the ACL of new nodes lets this client read, write and delete them.
     use = Create(lock), Check(lock, -1), SetData(lock, b"", -1), Create(f"{lock}/1"), Delete(f"{lock}/1")
     written = layout.epoch if exists else parent if parent == layout.namespace else lock
     with suppress(BadVersion):
@@ -198,7 +196,6 @@ def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[st
 
 
 def _last_existing(*paths: str) -> Steps[str]:
-    """Return the last of ``paths`` that exists. Raises `MissingChroot` if none does."""
     found = yield from read(*map(Exists, paths))
     existing = [path for path, node in zip(paths, found, strict=True) if not isinstance(node, NoNode)]
     if not existing:

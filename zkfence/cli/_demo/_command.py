@@ -98,7 +98,6 @@ def _run(options: DemoOptions, *, as_json: bool) -> int:
 
 
 def _all_as_expected(results: Sequence[ActResult]) -> bool:
-    """Return whether every act completed with the expected outcome."""
     return len(results) == len(ACTS) and all(result.verdict.as_expected for result in results)
 
 
@@ -115,8 +114,6 @@ def _as_dict(results: Sequence[ActResult], options: DemoOptions, problem: str | 
 
 @dataclass(frozen=True, slots=True)
 class ActResult:
-    """The result of a completed act."""
-
     act: Act
     verdict: Verdict
     events: Sequence[Event]

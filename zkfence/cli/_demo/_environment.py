@@ -33,9 +33,7 @@ _REMOVAL_TIMEOUT: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class DemoOptions:
-    """The demo's options. ``zk`` and ``redis`` are existing servers, and ``directory`` is where to keep the
-    reports; ``None`` selects a temporary one. ``session_timeout`` is in seconds.
-    """
+    """The demo's options. ``None`` selects a temporary server or directory. ``session_timeout`` is in seconds."""
 
     store: StoreKind
     zk: str | None
@@ -75,7 +73,7 @@ def open_environment(
 
     Raises `LocalServerError`, `NotConnected`, ImportError, or a receiver's error if the store is unsuitable.
     """
-    existing = options.zk is not None  # the TLS and authentication variables do not apply to a server that we start
+    existing = options.zk is not None  # TLS and authentication variables apply only to an existing server
     with ExitStack() as stack:
         try:
             workspace = stack.enter_context(closing(Workspace("demo")))

@@ -75,7 +75,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class Heading:
-    """An act's title and expected outcome, with the texts shown before it runs and after it succeeds."""
+    """An act's title, its expected outcome, and the texts to show before and after it."""
 
     number: str
     title: str
@@ -86,7 +86,7 @@ class Heading:
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """The servers in use. ``zookeeper`` and ``store`` are descriptions for display; the timeout is in seconds."""
+    """The demo's setup, for display. ``zookeeper`` and ``store`` are descriptions, and the timeout is in seconds."""
 
     zookeeper: str
     store: str
@@ -112,9 +112,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The actual outcome of an act. ``acknowledged`` and ``refused`` are the lines that the store accepted and
-    rejected, and ``report`` is its final content.
-    """
+    """The actual outcome of an act: the lines that the store accepted and rejected, and the final report."""
 
     expected: Outcome
     late_write: LateWrite | None
@@ -124,12 +122,11 @@ class Verdict:
 
     @property
     def lost(self) -> Lines:
-        """The acknowledged lines that are missing from the report."""
         return missing(self.acknowledged, self.report)
 
     @property
     def leaked(self) -> Lines:
-        """The rejected lines that are in the report anyway."""
+        """The lines that the store rejected but that appear in the report."""
         return tuple(line for line in self.refused if line in self.report)
 
     @property
@@ -160,7 +157,7 @@ class Reporter:
     def act(self, heading: Heading) -> None: ...
 
     def waiting(self, **lanes: str) -> AbstractContextManager[None]:
-        """Return a context manager that shows a status text in each of ``lanes`` during a wait."""
+        """Return a context manager that shows a status in the given timeline columns while the block runs."""
         return nullcontext()
 
     def event(self, event: Event) -> None: ...
@@ -168,15 +165,12 @@ class Reporter:
     def verdict(self, heading: Heading, verdict: Verdict) -> None: ...
 
     def error(self, what: str) -> None:
-        """Report an error to the user."""
         sys.stderr.write(f"{what}\n")
 
     def summary(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None: ...
 
 
 class Clock:
-    """A callable that returns the seconds since the start of the demo."""
-
     def __init__(self) -> None:
         self._start: Final = time.monotonic()
 
@@ -185,7 +179,6 @@ class Clock:
 
 
 def lines_of(body: bytes | None) -> Lines:
-    """Split a report into lines. A missing report has none."""
     return tuple((body or b"").decode(errors="replace").splitlines())
 
 

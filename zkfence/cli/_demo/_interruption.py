@@ -31,14 +31,14 @@ class Interrupted(BaseException):
 class _State(Enum):
     DEFERRING = auto()  # signals are recorded and raised later
     RAISING = auto()  # signals raise an exception immediately
-    IGNORING = auto()  # signals are ignored
+    IGNORING = auto()
 
 
 class Interruption:
     """Turns signals into exceptions, but only inside `waiting` and `check`.
 
     An asynchronous exception during a server's startup could leak the server, so signals are deferred during setup and
-    cleanup. A second deferred signal exits the process immediately, and leaves the cleanup to the workspace guards.
+    cleanup. A second deferred signal exits immediately. The workspace's guard process then cleans up.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class Interruption:
 
     @contextmanager
     def waiting(self, awaited: str, timeout: float) -> Iterator[None]:
-        """Allow signals to interrupt the block. Raises `DemoFailed`, naming ``awaited``, after ``timeout`` seconds."""
+        """Let signals interrupt a wait for ``awaited``, and raise `DemoFailed` after ``timeout`` seconds."""
         self._awaited, self._timeout = awaited, timeout
         self._state = _State.RAISING  # set before check(), so that no signal is missed in between
         try:
@@ -74,7 +74,6 @@ class Interruption:
             self._state = _State.DEFERRING if self._received is None else _State.IGNORING
 
     def check(self) -> None:
-        """Raise `Interrupted` if a signal was received."""
         if self._received is not None:
             self.end()
             raise Interrupted(self._received)

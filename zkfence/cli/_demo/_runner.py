@@ -56,10 +56,7 @@ class ActRunner:
             actor.worker.stop()
 
     def verdict(self, expected: Outcome) -> Verdict:
-        """Return the act's verdict, based on the current contents of the store."""
         return Verdict(expected, self._late_write, self._acknowledged, self._refused, self._report())
-
-    # --- the lock -----------------------------------------------------------------------------------------------
 
     def acquire(self, actor: Actor) -> None:
         """Acquire the lock, which must be free."""
@@ -100,8 +97,6 @@ class ActRunner:
             self._record(EventKind.EXPIRED, actor)
             yield
 
-    # --- the report ---------------------------------------------------------------------------------------------
-
     def claim(self, actor: Actor) -> None:
         actor.worker.call("claim")
         self._record(EventKind.CLAIMED, actor)
@@ -111,11 +106,11 @@ class ActRunner:
         self._draft(actor, line, actor.worker.call("read", line=line), claimed=True)
 
     def peek(self, actor: Actor, line: str) -> None:
-        """Like `read`, but bypass the receiver and need no claim."""
+        """Like `read`, but read directly from the store, which needs no claim."""
         self._draft(actor, line, actor.worker.call("peek", line=line), claimed=False)
 
     def stamp(self, actor: Actor) -> None:
-        """Stamp the write of the draft, to simulate a request in flight."""
+        """Create the stamp for the next write in advance, to simulate a request in flight."""
         actor.worker.call("stamp")
         self._record(EventKind.STAMPED, actor, draft=actor.draft)
 
@@ -151,8 +146,6 @@ class ActRunner:
         else:
             self._refused += (actor.line,)
             self._record(EventKind.REFUSED, actor, draft=actor.draft, error=response["refused"])
-
-    # --- recording events ---------------------------------------------------------------------------------------
 
     def _record(
         self,

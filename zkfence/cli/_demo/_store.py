@@ -36,8 +36,6 @@ class StoreAddress:
 
 @dataclass(frozen=True, slots=True)
 class WorkerConfig:
-    """A worker's name, lock and report, and the addresses of ZooKeeper and the store. Timeouts are in seconds."""
-
     name: str
     hosts: str
     use_environment: bool
@@ -84,7 +82,7 @@ class DemoStore(ABC):
 
 
 class DemoFileStore(DemoStore):
-    """A directory, in which `FileReceiver` stores each resource as a plain file of the same name."""
+    """A demo store in a directory. `FileReceiver` keeps each resource in a plain file of the same name."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -105,7 +103,7 @@ class DemoFileStore(DemoStore):
 
 
 class DemoRedisStore(DemoStore):
-    """A Redis server, in which `RedisReceiver` stores a resource's data at ``<prefix>:{<resource>}:data``."""
+    """A demo store in Redis. `RedisReceiver` keeps a resource's data at ``<prefix>:{<resource>}:data``."""
 
     def __init__(self, client: redis.Redis, prefix: str) -> None:
         from zkfence_receivers import RedisReceiver
@@ -157,7 +155,6 @@ def open_store(address: StoreAddress) -> DemoStore:
 
 @contextmanager
 def _translate_errors(resource: str) -> Iterator[None]:
-    """Convert redis-py errors to `StoreFailed`."""
     from redis import RedisError
 
     try:

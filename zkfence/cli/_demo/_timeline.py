@@ -74,8 +74,6 @@ class Timeline(Reporter):
         self._lost: Lines = ()
         self._stopped: Lane | None = None
 
-    # --- before the first act -----------------------------------------------------------------------------------
-
     @contextmanager
     def preparing(self, what: str) -> Iterator[None]:
         with self._animate(Spinner("line" if self._ascii else "dots", what)):
@@ -95,8 +93,6 @@ class Timeline(Reporter):
         ):
             table.add_row(Text(word), Text(meaning))
         self._show(Text("Two workers, one report, one lock.", "bold"), "", table)
-
-    # --- an act -------------------------------------------------------------------------------------------------
 
     def act(self, heading: Heading) -> None:
         self._lost = ()
@@ -142,8 +138,6 @@ class Timeline(Reporter):
                 )
             )
 
-    # --- after the last act -------------------------------------------------------------------------------------
-
     def summary(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None:
         table = Table(box=ASCII2 if self._ascii else SIMPLE_HEAD, pad_edge=False)
         for column in ("Act", "A's late write", "Acknowledged but lost", "As expected"):
@@ -160,8 +154,6 @@ class Timeline(Reporter):
             self._show(_CONCLUSION, "", Padding(Text(_CODE, "bold"), (0, 0, 0, 4)), "", _NEXT)
         else:
             self._show(Text(_UNEXPECTED, _BAD))
-
-    # --- helpers ------------------------------------------------------------------------------------------------
 
     def _rule(self, title: str) -> Rule:
         return Rule(Text(title, "bold"), align="left", style="dim")

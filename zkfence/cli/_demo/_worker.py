@@ -29,7 +29,7 @@ _REGISTER_AND_RUN: Final = 'echo $$ >"$0" && exec "$@"'
 class Worker:
     """A worker process that executes commands. It runs in a new session, so that Ctrl-C does not reach it.
 
-    Leaving the context manager kills the process in any state. If the demo is killed, the workspace guard does that.
+    The process is killed when the ``with`` block exits, or by the workspace's guard process if the demo is killed.
     """
 
     def __init__(self, config: WorkerConfig, workspace: Workspace, interruption: Interruption) -> None:
@@ -85,12 +85,11 @@ class Worker:
         return response
 
     def call(self, command: str, **details: object) -> Response:
-        """Send a command and return the response."""
         self.submit(command, **details)
         return self.receive()
 
     def stop(self) -> None:
-        """Request a clean exit, which the end of the ``with`` block waits for."""
+        """Request a clean exit without waiting. ``__exit__`` waits for the process."""
         self.submit("leave")
 
     def kill(self) -> None:

@@ -27,7 +27,7 @@ Response: TypeAlias = "dict[str, Any]"
 
 
 class CommandHandler:
-    """A worker's state and command handlers. Each handler returns the fields of its response."""
+    """A worker's state and command handlers, which return the response fields. `ActRunner` documents the commands."""
 
     def __init__(self, config: WorkerConfig, lock: FencedLock, store: DemoStore) -> None:
         self._resource = config.resource
@@ -58,32 +58,26 @@ class CommandHandler:
         return {}
 
     def _read(self, line: str) -> Response:
-        """Read the report through the claim's handle, and draft a version with ``line`` appended."""
         assert self._handle is not None
         return self._make_draft(self._handle.read(), line)
 
     def _peek(self, line: str) -> Response:
-        """Like `_read`, but bypass the receiver and need no claim."""
         return self._make_draft(self._store.peek(self._resource), line)
 
     def _take_stamp(self) -> Response:
-        """Stamp the next write now, to simulate a request that is already in flight when the worker is paused."""
         self._stamp = self._granted.stamp(self._resource)
         return {}
 
     def _write(self) -> Response:
-        """Write the draft through the claim's handle."""
         assert self._handle is not None
         self._handle.write(body_of(self._draft))
         return {}
 
     def _put(self) -> Response:
-        """Write the draft without fencing, bypassing the receiver."""
         self._store.put(self._resource, body_of(self._draft))
         return {}
 
     def _send(self) -> Response:
-        """Write the draft with the stamp that was taken earlier."""
         assert self._stamp is not None
         self._store.receiver.apply_stamped(self._resource, body_of(self._draft), self._stamp)
         return {}

@@ -82,7 +82,7 @@ SignalMainOnly = Annotated[
 
 
 class Parser(WrapperCommand):
-    """Detects a missing lock name, which would otherwise be taken from the command's first word."""
+    """Rejects a missing lock name. Otherwise the command's first word would be used as the name."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         separator = args.index("--") if "--" in args else len(args)
@@ -169,7 +169,6 @@ def run(
 
 
 def _shell_hint(word: str) -> str:
-    """Return a hint to use ``sh -c`` if ``word`` looks like a whole command line."""
     return f". To run a shell command line, use sh -c {shlex.quote(word)}" if len(word.split()) > 1 else ""
 
 

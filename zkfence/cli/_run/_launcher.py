@@ -23,8 +23,6 @@ _OUTPUT_TIMEOUT: Final = 1.0  # seconds
 
 
 class RunState(IntEnum):
-    """The progress of the current supervisor."""
-
     WAITING = 0
     STARTED = 1
     MISCONFIGURED = 2  # a restart would fail in the same way
@@ -38,7 +36,7 @@ class Launcher:
         self.mask: Set[int] = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
         self.pipes = inherited_pipes()
         for stream in (sys.stdin, sys.stdout, sys.stderr):
-            if stream is None:  # closed: reserve the descriptor, or stray output could go to a socket
+            if stream is None:  # reserve a closed standard descriptor, so that no socket can reuse it
                 os.open(os.devnull, os.O_RDWR)
         self.pid = os.getpid()
         self._command_running = mmap.mmap(-1, 1)  # shared with the supervisor
@@ -93,7 +91,7 @@ class Launcher:
                 os.kill(supervisor, signum)
             if signum in SUSPENDING or signum == signal.SIGCONT:
                 job_control = signum
-            if job_control in SUSPENDING and not self._command_running[0]:  # the command may catch the signal
+            if job_control in SUSPENDING and not self._command_running[0]:  # the command may catch a stop signal
                 self._suspend(job_control)
                 job_control = signal.SIGCONT
 
@@ -103,12 +101,12 @@ class Launcher:
             os.kill(self.pid, signum)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signum})
             signal.pthread_sigmask(signal.SIG_BLOCK, {signum})
-        if signal.SIGCONT not in signal.sigpending():  # the kernel does not stop a job that no shell could resume
+        if signal.SIGCONT not in signal.sigpending():  # the kernel does not stop an orphaned process group
             time.sleep(_RESUME_DELAY)
             os.kill(self.pid, signal.SIGCONT)
 
     def _clean_up_after(self, supervisor: int, status: int) -> int:
-        while left := descendants(exclude=self._inherited):  # kill survivors: the lock may be released any moment
+        while left := descendants(exclude=self._inherited):  # no process may outlive the lock
             signal_each(left, signal.SIGKILL)
             list(reap())
         if os.WIFEXITED(status):
@@ -122,7 +120,7 @@ def print_error(message: str) -> None:
 
     The launcher must keep handling signals, and cannot use the logging thread because it forks.
     """
-    with contextlib.suppress(OSError, TypeError):  # None, or a stream without a file descriptor
+    with contextlib.suppress(OSError, TypeError):  # stderr may be None or have no file descriptor
         if not select.select([], [sys.stderr], [], _OUTPUT_TIMEOUT)[1]:
             return
     with contextlib.suppress(OSError, AttributeError):  # stderr is closed, or is a broken pipe

@@ -42,7 +42,6 @@ class LockOptions:
     temporary: bool
 
     def check(self) -> None:
-        """Raise ValueError if the lock name or the store URL is invalid."""
         check_name(self.lock, "lock")
         if self.store is not None:
             StoreUrl(self.store)
@@ -55,7 +54,6 @@ class AcquiredLock:
     """
 
     def __init__(self, options: LockOptions) -> None:
-        """Connect, acquire the lock and claim the resource. Errors of these steps propagate."""
         with ExitStack() as stack:
             self._client = stack.enter_context(open_client(options.config))
             self.session_timeout = self._client.negotiated_timeout or options.config.session_timeout
@@ -92,7 +90,7 @@ class AcquiredLock:
         if store.kind in ("file", "sqlite") and not Path(store.address).exists():  # a typo would create a new store
             raise ValueError(f"{store.address} does not exist. Check the path, or create it first")
         with open_url(store) as receiver:
-            try:  # without a request number, so that the command can number its own requests from 1
+            try:  # omit the op number, so that the command can number its own requests from 1
                 receiver.claim(resource, replace(self.grant.stamp(resource), op=None))
             except StaleToken as error:
                 raise self.grant.diagnose(error) from None
@@ -100,13 +98,13 @@ class AcquiredLock:
         return {"Fencing-Claimed": "yes"} | ({"Authorization": f"Bearer {key()}"} if key else {})
 
     def _await_heartbeat(self) -> None:
-        """Wait for heartbeats to extend a lease that is short after a slow connect, or the command might be killed."""
+        """Wait until heartbeats have extended the lease. After a slow connect, it may be too short to run a command."""
         latest = time.monotonic() + self.session_timeout * _HEALTHY_LEASE
         while 0 < self.grant.remaining() < self.session_timeout * _HEALTHY_LEASE and time.monotonic() < latest:
             time.sleep(_POLL_INTERVAL)
 
     def close(self, *, reachable: bool) -> None:
-        """Release the lock. Unless ZooKeeper is ``reachable``, stop the client first, because a release would block."""
+        """Release the lock. If ZooKeeper is unreachable, stop the client first, because the release would block."""
         if not reachable:
             self._client.stop()
         self._stack.close()

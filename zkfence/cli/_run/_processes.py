@@ -96,10 +96,9 @@ def signal_each(pids: Iterable[int], signum: int) -> None:
 
 
 class Command:
-    """The command's process. It is forked before any thread starts, when forking is still safe, and waits until the
-    lock is held before it executes the command.
+    """The command's process. It leads a new process group, and on Linux it is killed when its parent dies.
 
-    It leads a new process group, and on Linux it is killed when this process dies.
+    It is forked early, because forking is unsafe once threads exist, and calls exec only when the lock is held.
     """
 
     def __init__(self, words: list[str], mask: Iterable[int]) -> None:
@@ -118,7 +117,6 @@ class Command:
             json.dump(environment, pipe)
 
     def send(self, signum: int) -> None:
-        """Send a signal to the command's process group, as a terminal does."""
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self.pid, signum)
 

@@ -21,7 +21,8 @@ class Shutdown:
     """Tracks shutdown requests during one run of the command."""
 
     def __init__(self) -> None:
-        ignored = {each for each in HANDLED if signal.getsignal(each) is signal.SIG_IGN}  # by nohup, for example
+        # Exclude signals that are already ignored, such as SIGHUP under nohup.
+        ignored = {each for each in HANDLED if signal.getsignal(each) is signal.SIG_IGN}
         self.signals = HANDLED - SUSPENDING - _HARMLESS - ignored
         self._until = -math.inf
 

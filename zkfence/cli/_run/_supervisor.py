@@ -28,7 +28,7 @@ _log: Final = get_logger()  # never write to stderr here: the command may have f
 EXIT_LOST: Final = 123
 EXIT_NOT_GRANTED: Final = 124
 
-# Fractions of the session timeout. A healthy lease has about half of it left, which also covers short outages.
+# Fractions of the session timeout. A healthy lease has about half the timeout left, enough to also cover short outages.
 _TERM_GRACE: Final = 0.1  # between SIGTERM and SIGKILL
 _KILL_MARGIN: Final = 0.05  # between SIGKILL and the end of the lease
 _BACKGROUND_GRACE: Final = 5.0  # seconds for the command's children to finish after it has exited
@@ -52,13 +52,13 @@ def _time_left(held: AcquiredLock) -> float:
 
 
 class Supervisor:
-    """One run of the command: acquires the lock, runs the command and releases the lock."""
+    """Acquires the lock, runs the command once and releases the lock."""
 
     def __init__(self, words: list[str], launcher: Launcher, launcher_pipe: int) -> None:
         """``launcher_pipe`` is a file descriptor that reaches EOF when the launcher exits."""
         group = os.getpgrp()
         os.setpgid(0, 0)  # terminal signals must go to the launcher and must not stop this process
-        set_title("lock-keeper", f"keeper of a lock for {words[0]}")  # survive `killall zkfence`
+        set_title("lock-keeper", f"keeper of a lock for {words[0]}")  # so that `killall zkfence` does not match
         adopt_orphans()
         self._command = Command(words, launcher.mask)
         self._terminal = Terminal(self._command, group)
@@ -190,8 +190,9 @@ class Supervisor:
             self._command.send(signum)
 
     def _await_background(self, held: AcquiredLock, status: int) -> int | None:
-        """Wait for background processes, such as the ``gzip`` of ``exec > >(gzip > log)``, which shells do not wait
-        for. Return the command's ``status``, unless a shutdown or the loss of the lock interrupts them.
+        """Wait for the command's background processes, such as the ``gzip`` in ``exec > >(gzip > log)``.
+
+        Return the command's ``status``, unless a shutdown or the loss of the lock interrupts the wait.
         """
         if self._launcher.shutdown.is_requested():
             return status

@@ -13,7 +13,7 @@ _PINGS_PER_TIMEOUT: Final = 4
 
 
 def pid_variables(launcher: int, command: int) -> dict[str, str]:
-    """Return systemd's PID variables with the command's pid, without which it ignores its sockets and watchdog."""
+    """Return LISTEN_PID and WATCHDOG_PID set to the command's pid, so that it uses systemd's sockets and watchdog."""
     return {name: str(command) for name in ("LISTEN_PID", "WATCHDOG_PID") if os.environ.get(name) == str(launcher)}
 
 
@@ -21,7 +21,7 @@ class Watchdog:
     """Sends watchdog pings while the command is not running, so that systemd does not kill a standby."""
 
     def __init__(self, launcher: int) -> None:
-        self.command_running = False  # a running command sends the pings, so that systemd detects a hang
+        self.command_running = False  # a running command sends its own pings, so that systemd detects a hang
         address, timeout = os.environ.get("NOTIFY_SOCKET"), os.environ.get("WATCHDOG_USEC", "")
         if address and timeout.isdecimal() and int(timeout) and os.environ.get("WATCHDOG_PID") in (None, str(launcher)):
             address = "\0" + address[1:] if address.startswith("@") else address

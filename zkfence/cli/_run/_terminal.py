@@ -13,7 +13,7 @@ _TTY_ACCESS_SIGNALS: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 
 
 class Terminal:
-    """The controlling terminal. The shell sees a single job, which Ctrl-C and Ctrl-Z reach.
+    """The controlling terminal. The shell sees a single job, which receives Ctrl-C and Ctrl-Z.
 
     The command starts in the background and gets the terminal on demand, because other processes in the pipeline may
     need it too.

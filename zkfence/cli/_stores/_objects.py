@@ -24,7 +24,8 @@ class ObjectsStore(BucketStore):
     summary = "ObjectStoreReceiver: an Azure Blob Storage container or a Google Cloud Storage bucket."
     example = "az://my-container/reports"
 
-    def __init__(self, url: Url, endpoint: Endpoint = None) -> None:  # overridden for the help text of `Url`
+    # Overridden so that the help text comes from this module's `Url`.
+    def __init__(self, url: Url, endpoint: Endpoint = None) -> None:
         super().__init__(url, endpoint)
 
     def inspect(self) -> StoreReport:

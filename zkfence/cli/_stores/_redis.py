@@ -98,7 +98,7 @@ def _format_survey(survey: ServerReport) -> str:
 
 @contextmanager
 def _connect(store: RedisStore) -> Iterator[redis.Redis | RedisCluster]:
-    from zkfence_receivers import RedisReceiver  # first, because its ImportError names the missing extra
+    from zkfence_receivers import RedisReceiver  # imported first, because its ImportError names the missing extra
     from zkfence_receivers._redis._errors import explain
 
     from redis.exceptions import RedisClusterException, RedisError  # isort: skip

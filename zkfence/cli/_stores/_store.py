@@ -39,8 +39,12 @@ class OpenedStore(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StoreReport:
-    """The result of `StoreAdapter.check`. ``problems`` make the store unsafe, ``unknown`` lists what could not be
-    verified, ``warnings`` are data loss risks that depend on the clients, and ``hints`` are recommendations.
+    """The result of `StoreAdapter.check`.
+
+    - ``problems``: reasons why the store is unsafe.
+    - ``unknown``: settings that could not be verified.
+    - ``hints``: recommendations.
+    - ``warnings``: risks of data loss that depend on the clients.
     """
 
     where: str
@@ -52,11 +56,14 @@ class StoreReport:
 
 
 class StoreAdapter(ABC):
-    """A store given on the command line. A subclass's constructor parameters become those of its commands: the address
-    first, then options with defaults.
+    """Base class for the stores that commands operate on.
 
-    ``summary`` and the ``example`` address appear in the help. ``adopts`` describes the existing data that can be
-    adopted, ``protects`` is whether protected tables are supported, and ``commands`` are store-specific commands.
+    A subclass's constructor parameters become command-line parameters: the address first, then options with defaults.
+
+    - ``summary``, ``example``: a description and an example address, for the help.
+    - ``adopts``: a description of the existing data that can be adopted.
+    - ``protects``: whether protected tables are supported.
+    - ``commands``: additional commands for this kind of store.
     """
 
     kind: ClassVar[str]
@@ -74,7 +81,7 @@ class StoreAdapter(ABC):
     def open(self, *, unchecked: bool = False) -> AbstractContextManager[OpenedStore]:
         """Open the store. Raises `AddressError`, `ImportError` if an extra is missing, and the receiver's errors.
 
-        ``unchecked`` is for repairs: no store is created, and none is rejected for its settings.
+        Repairs pass ``unchecked=True``, which skips the check of the store's settings and never creates a store.
         """
         return self._open(unchecked)
 
@@ -92,7 +99,7 @@ class StoreAdapter(ABC):
         return self.open(unchecked=True)
 
     def initialize(self) -> None:  # noqa: B027  # most stores need no initialization
-        """Initialize a new store, if its receiver would do so when first opened."""
+        """Create a new store's metadata, for receivers that create it when they are first opened."""
 
     def preview(self) -> AbstractContextManager[OpenedStore]:
         """Open the store as it would be after `initialize`, without initializing it."""
@@ -115,10 +122,9 @@ class StoreAdapter(ABC):
 
     @abstractmethod
     def inspect(self) -> StoreReport:
-        """Report on the store's settings. The docstring is the help of its ``check`` command."""
+        """Check the store's settings. An override's docstring becomes the help text of the ``check`` command."""
 
     def _open_for_test_claim(self) -> AbstractContextManager[OpenedStore]:
-        """Open the receiver for the test claim."""
         return self.open(unchecked=True)
 
     def describe_data(self, resource: str) -> str | None:
@@ -146,7 +152,6 @@ def make_read_only(url: StoreUrl) -> StoreUrl:
 
 
 def not_found(path: Path) -> AddressError:
-    """Return the error for a store that does not exist."""
     parent = path.absolute().parent
     if not parent.is_dir():
         return AddressError(f"{path} does not exist, and neither does {parent}")
@@ -165,7 +170,6 @@ def scratch_dir(directory: Path) -> Iterator[Path]:
 
 
 def check_mount(path: Path, *, sqlite: bool, asserted: bool) -> StoreReport:
-    """Check the file system that contains ``path``."""
     real = str(path.resolve())
     found = StoreReport(str(path), {"file" if sqlite else "folder": real})
     if kind := mount_of(real).kind:
