@@ -43,7 +43,7 @@ class Acquirer(Protocol):
 
     @property
     def attempts(self) -> Sequence[Attempt]:
-        """The attempts that may have created a node so far, in the order in which they must be cleaned up."""
+        """The attempts that may have created a node, in cleanup order."""
 
     def run(self) -> Steps[Granted | None]:
         """Join the queue and wait for the grant. Return ``None`` if the lock is busy and the call is non-blocking.
@@ -53,7 +53,7 @@ class Acquirer(Protocol):
 
 
 class Acquisition:
-    """One acquisition of a lock. With ``reads_own``, the node is read before the grant to detect an unusable ACL."""
+    """One acquisition of a lock. ``reads_own`` reads the new node before the grant, to detect an unusable ACL."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class Acquisition:
     def _try_once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
         facts = session.cache.lock(attempt.lock_path)
-        if facts is None and not self._reads_own:  # a new ACL may be inherited, and is then read along with /epoch
+        if facts is None and not self._reads_own:  # a new ACL needs the full lookup, which loads inherited ACLs
             facts = (yield from find_existing(attempt, session)) or (yield from reserve_new(attempt, session))
         facts = facts or (yield from find_epoch(attempt, session, self._fresh_id))
         while True:
@@ -114,7 +114,7 @@ class Acquisition:
                 attempt.clear_node()
         if facts.is_sealed(session):
             facts = session.cache.add_lock(attempt.lock_path, facts)
-        else:  # the node may belong to an earlier namespace, so skip the cache and make the queue read the node again
+        else:  # the namespace may have been recreated, so bypass the cache and read the node again
             attempt.connection = None
             facts = LockFacts((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
         facts.prediction.record(number)
@@ -124,13 +124,9 @@ class Acquisition:
         return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(snapshot))
 
     def _is_first(self, facts: LockFacts, number: int, counter: Node | None) -> bool:
-        """Return whether the lock was free. A single child is the attempt's node if its creation was the last
-        change.
-        """
+        """Return whether the lock was free. ``pzxid`` shows whether an only child is the attempt's node."""
         is_alone = counter is not None and counter.stat.numChildren == 1 and counter.stat.pzxid == self._attempt.czxid
         return facts.older_epochs_empty and (is_alone or number == 0)
-
-    # --- creating the node ------------------------------------------------------------------------------------------
 
     def _create_node(self, facts: LockFacts) -> Steps[Node | None]:
         """Create the attempt's node and read the counter path in one batch. Watch the node if its name is predictable.
@@ -176,7 +172,7 @@ class Acquisition:
             return cast(Node, unwrap(snapshot))
 
     def _open(self, facts: LockFacts) -> Steps[None]:
-        """Create a reserved lock's counter path and first contender in a shared epoch. Raises `StartOver` on a race."""
+        """Create the counter path and first contender of a reserved lock. Raises `StartOver` after losing a race."""
         try:
             yield from open_as_first(self._attempt, self._session, facts.epoch, opening(self._attempt, facts))
         except (BadVersion, NoNode, NodeExists, ConnectionLost):

@@ -14,8 +14,6 @@ from ._operations import Created, SessionView
 
 
 class AttemptState(Enum):
-    """The state of an attempt's node in ZooKeeper."""
-
     IDLE = auto()  # no node exists
     CREATING = auto()  # a create was sent and its outcome is unknown, so a node may exist
     QUEUED = auto()  # the node exists at ``path``
@@ -29,14 +27,14 @@ class NodeQuota(Protocol):
 
 @dataclass(slots=True)
 class Attempt:
-    """The state needed to delete a contender's nodes, at whatever point the acquisition is interrupted."""
+    """The state needed to delete a contender's nodes, even if the acquisition is interrupted."""
 
     layout: Layout
     lock_name: str
     guid: str
     data: bytes  # the content of the contender's node
     kind: Kind = EXCLUSIVE
-    reserve: Callable[[Attempt, int], None] | None = None  # reserves quota for a path length, or raises
+    reserve: Callable[[Attempt, int], None] | None = None  # called with the path length to reserve quota; may raise
     lock_path: str = ""
     state: AttemptState = AttemptState.IDLE
     epoch: int = 0  # the epoch of the counter path in which a node may exist
@@ -76,11 +74,11 @@ class Attempt:
         self.state = AttemptState.CREATING
 
     def owns_path(self, session: SessionView) -> bool:
-        """Return whether ``path`` is known not to have been reused for another client's node."""
+        """Return whether it is certain that no other client's node has replaced the one at ``path``."""
         return self.connection == session.connection or (self.facts is not None and self.facts.is_sealed(session))
 
     def queued(self, created: Created, session_id: int | None) -> None:
-        """Record the created node. The current ``session_id`` is stored if it is the owner, to share one int object."""
+        """Record the created node. An equal ``session_id`` is stored instead of the stat's copy, to save memory."""
         owner = created.stat.ephemeralOwner
         self.czxid, self.connection = created.stat.czxid, None
         self.session_id = session_id if session_id == owner else owner
@@ -92,7 +90,7 @@ class Attempt:
         self.data, self.reserve, self.may_write = b"", None, None
 
     def clear_node(self) -> None:
-        """Record that the node no longer exists. A lost create may still be applied while the session is alive."""
+        """Record that the node no longer exists. ``lost_creates`` is kept, since a delayed create can still succeed."""
         self.state, self.path, self.watermark, self.facts = AttemptState.IDLE, "", None, None
         if self.quota is not None:
             self.quota.cancel(self)

@@ -13,10 +13,10 @@ CAPACITY: Final = 4096  # the number of locks to cache; a miss costs one round t
 
 
 class SharedEpoch(NamedTuple):
-    """An epoch above those of all deleted locks. Valid while `_shared_epoch.deletions` returns ``deletions``."""
+    """An epoch above those of all deleted locks. It can be reused until another lock is deleted."""
 
     epoch: int
-    deletions: tuple[int, int] | None  # None: unknown, so the epoch cannot be reused
+    deletions: tuple[int, int] | None  # from `_shared_epoch.deletions`; None prevents reuse
 
 
 @dataclass(slots=True)
@@ -27,15 +27,15 @@ class Namespace:
     id: str
     version: int
     shared: SharedEpoch | None = None
-    issued: int = 0  # a lower bound of /epoch; 0 if the last lookup was for a new name
+    issued: int = 0  # a lower bound for /epoch, or 0 if the last lock that was looked up did not exist
 
 
 @dataclass(slots=True)
 class Prediction:
-    """A hint that selects which reads are sent. A wrong value costs a round trip, but never grants a lock."""
+    """A hint used to choose which reads to send. A wrong hint costs a round trip, but does not affect safety."""
 
     last: int = -1  # the session's latest sequence number
-    is_alone: bool = False  # whether that number directly followed the session's previous one
+    is_alone: bool = False  # true if the session's last two sequence numbers were consecutive
 
     @classmethod
     def for_new_lock(cls) -> Prediction:
@@ -53,11 +53,11 @@ class Prediction:
 
 @dataclass(slots=True)
 class LockFacts:
-    """Cached state of one counter path. It applies to a node only if `is_sealed` is true after the node's creation."""
+    """The cached state of one counter path. Check `is_sealed` after creating a node, before relying on it."""
 
     namespace: Namespace
     epoch: int
-    older_epochs_empty: bool = False  # no older counter path has a contender below CEILING, and none can get one
+    older_epochs_empty: bool = False  # true once no valid contender is in, or can join, an older counter path
     prediction: Prediction = field(default_factory=Prediction)
 
     def is_sealed(self, session: SealChecker) -> bool:
@@ -78,7 +78,7 @@ class Cache:
         return known if known is not None and self._session.is_unbroken(known.seal) else None
 
     def add_namespace(self, namespace: Namespace) -> Namespace:
-        """Cache the namespace and return the entry to use, which a concurrent acquisition may have added."""
+        """Cache the namespace, unless a concurrent acquisition already did. Return the cached entry."""
         path = namespace.seal.path
         namespace = self._namespaces[path] = self.namespace(path) or namespace
         return namespace
@@ -92,7 +92,7 @@ class Cache:
         return facts if facts.is_sealed(self._session) else None
 
     def add_lock(self, path: str, facts: LockFacts) -> LockFacts:
-        """Cache the lock and return the entry to use, which a concurrent acquisition may have added."""
+        """Cache the lock, unless a concurrent acquisition already did. Return the cached entry."""
         known = self.lock(path)
         if known is not None and known.namespace is facts.namespace and known.epoch == facts.epoch:
             return known

@@ -55,7 +55,6 @@ def find_holder(layout: Layout, lock_name: str) -> Steps[Contender | None]:
 
 
 def read_queue(lock_paths: Sequence[str]) -> Steps[Sequence[QueueEntry]]:
-    """Return the queue entries of all the given locks."""
     found = yield from read_lock_nodes(lock_paths)
     return [entry for lock in found.values() if not isinstance(lock, NoNode) for entry in unwrap(lock).entries]
 
@@ -168,13 +167,13 @@ def _text(fields: dict[str, Any], name: str) -> str:
 
 
 def verify_held(path: str, czxid: int, session_id: int, session: SessionView) -> Steps[bool]:
-    """Return whether a grant's node existed at some point during this call, which rules out a higher token until then.
+    """Return whether a grant's node still existed during this call. If so, no higher token was granted before then.
 
-    Return ``False`` if that is uncertain. The request is not retried.
+    Return ``False`` if the outcome is unknown. The request is not retried.
 
     The check is a quorum write, which a lagging or deposed server cannot commit. It cannot compare creation ids, so the
-    node is read afterwards: a session's requests are ordered, so a matching id shows that the same node was checked. A
-    wiped ensemble may reissue a creation id, but does not know the session.
+    node is read afterwards. A session's requests are ordered, so a matching id shows that the same node was checked.
+    The session id is compared too, because a wiped ensemble may reissue a creation id.
     """
     replies = yield from send(Multi((Check(path),)), Get(path))
     checked, node = replies.results
@@ -200,7 +199,8 @@ def is_stamp_current(layout: Layout, stamp: Stamp) -> Steps[bool]:
         )
     namespace_id, _, lock_name = stamp.lock.partition("/")
     [namespace] = yield from read(Get(layout.namespace))
-    data = b"" if isinstance(namespace, NoNode) else unwrap(namespace).data  # empty if created by an administrator
+    # empty if an administrator created the node
+    data = b"" if isinstance(namespace, NoNode) else unwrap(namespace).data
     if not data or load_namespace_id(layout.namespace, data) != namespace_id:
         raise InvalidStamp(
             f"lock {stamp.lock!r} of this stamp belongs to another ZooKeeper or namespace, not to {layout.namespace}"

@@ -32,17 +32,17 @@ NODE_DELETED: Final = "its node was deleted"
 
 
 def downgrade(attempt: Attempt, session: SessionView) -> Steps[None]:
-    """Replace the writer's node with a reader node of the *same number*, in one transaction.
+    """Replace the writer's node with a reader node of the *same sequence number*, in one transaction.
 
-    A new number would queue it behind the waiting writers, and the first of them would acquire the lock. If the
-    downgrade is interrupted, `leave` finds whichever node exists. Raises `LockLost` or `SessionLost`.
+    With a new number, the reader would queue behind waiting writers and lose the lock to them. If the downgrade is
+    interrupted, `leave` finds whichever node exists. Raises `LockLost` or `SessionLost`.
     """
     writer = attempt.path
     (own,) = yield from read(Get(writer))
     if isinstance(own, NoNode) or unwrap(own).stat.czxid != attempt.czxid:
         raise LockLost(attempt.lock_name, NODE_DELETED)
     reader = f"{attempt.counter}/{contender_name(READ.prefix, sequence_of(writer))}"
-    # Write first so that watches report a change: the next waiter would mistake a deletion for a release.
+    # Update the node before deleting it, so that the next waiter does not mistake the deletion for a release.
     notice = [SetData(writer, own.data)] if allows_handoff(own.data) else []
     change = Multi((*notice, Delete(writer), Create(reader, own.data, ephemeral=True)))
     had_lost_creates, attempt.lost_creates = attempt.lost_creates, True

@@ -41,10 +41,9 @@ from ._shared_epoch import may_share, reserve_name, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
-_CONFLICTS: Final = (BadVersion, NodeExists, NoNode)  # a transaction lost a race with another client
-_BACKOFF_OFFSET: Final = (
-    2  # start with a longer backoff: all new locks compete for /epoch, at two round trips per attempt
-)
+_CONFLICTS: Final = (BadVersion, NodeExists, NoNode)  # raised when a transaction loses a race
+# Start with a longer backoff, because all new locks compete for /epoch and each attempt takes two round trips.
+_BACKOFF_OFFSET: Final = 2
 
 
 def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], str]) -> Steps[Namespace]:
@@ -65,7 +64,7 @@ def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], 
 
 
 def facts_of(namespace: Namespace, lock: str, node: Node) -> LockFacts:
-    """Build a cache entry from the lock's node. A single child is the current counter path, if that path exists."""
+    """Build a cache entry from the lock's node. With only one child, the lock has no older counter paths."""
     return LockFacts(namespace, load_lock_epoch(lock, node.data), older_epochs_empty=node.stat.numChildren == 1)
 
 
@@ -80,7 +79,7 @@ def find_existing(attempt: Attempt, session: SessionView) -> Steps[LockFacts | N
 
 
 def reserve_new(attempt: Attempt, session: SessionView) -> Steps[LockFacts | None]:
-    """Reserve a temporary lock without a lookup if the previous name was new. Return ``None`` to use `find_epoch`."""
+    """Reserve a temporary lock without a lookup if the previous lock was also new. Return ``None`` to fall back."""
     namespace = session.cache.namespace(attempt.layout.namespace)
     if namespace is None or namespace.issued or not attempt.temporary:
         return None
@@ -95,14 +94,13 @@ def find_epoch(
     closed: int | None = None,
     missing: bool = False,
 ) -> Steps[LockFacts]:
-    """Return the lock's current epoch, creating the namespace and the lock if necessary.
+    """Return the lock's current epoch, creating the namespace and the lock if necessary. Raises `SessionLost`.
 
-    ``closed`` is an epoch whose counter path is unusable: either the attempt's node in it has a closing number, or,
-    with ``missing``, the path did not exist. If that epoch is still current, the lock is rolled to a new one, and the
-    attempt's node is deleted in the same transaction.
+    ``closed`` is an epoch whose counter path has reached the ceiling or, if ``missing`` is true, did not exist. If that
+    epoch is still current, the lock is rolled, and the attempt's node is deleted in the same transaction.
 
-    If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. A temporary attempt may
-    already be queued in the returned epoch. Raises `SessionLost`.
+    If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. For a temporary lock, this
+    call may also create the attempt's node.
     """
     return _EpochLookup(attempt, session, closed, missing).run(fresh_id)
 
@@ -140,9 +138,9 @@ class _EpochLookup:
         return facts
 
     def _read(self) -> Steps[tuple[Any, Any, int | None]]:
-        """Read ``/epoch`` and the lock. Also return the closed epoch, if a third read confirms that it is closed."""
+        """Return the ``/epoch`` node, the lock's node, and the closed epoch if its path is still unusable."""
         attempt = self._attempt
-        # Read /epoch before the lock, so that a roll based on an outdated lock fails the version check on /epoch.
+        # Read /epoch before the lock, so that a roll based on stale lock data fails the version check on /epoch.
         reads = [Get(self._layout.epoch), Get(self._lock)]
         if attempt.path:
             reads.append(Get(attempt.path))
@@ -151,14 +149,14 @@ class _EpochLookup:
         epoch_node, lock_node, *proof = yield from read(*reads)
         if attempt.path and (isinstance(proof[0], NoNode) or unwrap(proof[0]).stat.czxid != attempt.czxid):
             attempt.clear_node()
-            self._closed = None  # without the attempt's node, there is no proof that the path is closed
+            self._closed = None  # only the attempt's node showed that the counter path is closed
         is_recreated = not attempt.path and proof and not isinstance(proof[0], NoNode)
         return epoch_node, lock_node, None if is_recreated else self._closed
 
     def _use_or_roll(
         self, namespace: Namespace, epoch_node: Node, issued: int, lock_node: Node, closed: int | None
     ) -> Steps[LockFacts | None]:
-        """Return the epoch of an existing lock, after rolling the lock if that epoch is ``closed``."""
+        """Return the state of an existing lock. If its epoch equals ``closed``, roll the lock first."""
         facts = facts_of(namespace, self._lock, lock_node)
         if facts.epoch > issued and lock_node.data != PLACEHOLDER:
             yield from _check_issued(self._attempt, facts.epoch)
@@ -214,7 +212,7 @@ class _EpochLookup:
         return epoch
 
     def _increments(self, issued: int, version: int, epoch: int) -> Sequence[SetData]:
-        """Return the writes that raise ``/epoch`` to ``epoch``, one at a time so that its version stays in step."""
+        """Return the writes that raise ``/epoch`` to ``epoch``. Each adds 1, to keep value and version in step."""
         path = self._layout.epoch
         writes = [SetData(path, str(issued + step + 1).encode(), version + step) for step in range(epoch - issued)]
         self._session.epoch_versions[path] = version + len(writes)
@@ -224,8 +222,8 @@ class _EpochLookup:
         """Create the counter path in one transaction with ``changes``, or raise the transaction's failure."""
         attempt = self._attempt
         try:
-            # The server never removes a container that has had no child. But an attempt tracks only one node, so a
-            # roll that deletes a closing node cannot also create the next one.
+            # The server never removes a container that has had no child, so create the first contender with it. That is
+            # not possible while the attempt has a node to delete, because an attempt tracks only one node.
             if attempt.temporary and not attempt.path:
                 yield from open_as_first(attempt, self._session, epoch, changes)
                 return
@@ -242,9 +240,9 @@ class _EpochLookup:
 
 
 def _remove_childless(lock: str) -> Steps[bool]:
-    """Delete a lock whose counter path the server has removed, if permitted. Return whether to retry the lookup.
+    """Try to delete a lock whose counter path the server has removed. Return whether to retry the lookup.
 
-    Unlike a new lock, a roll would have to win the compare-and-set of ``/epoch`` against all other clients.
+    The lock can then be recreated in a shared epoch, whereas a roll must compete with all clients for ``/epoch``.
     """
     (result,) = (yield from send(Delete(lock))).results
     if isinstance(result, SessionLost):
@@ -253,7 +251,7 @@ def _remove_childless(lock: str) -> Steps[bool]:
 
 
 def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
-    """Raise `NamespaceDamaged` if ``/locks`` is missing although ``/epoch``, which was created with it, exists."""
+    """Raise `NamespaceDamaged` if ``/epoch`` exists but ``/locks`` does not. The two are created together."""
     locks, epoch = yield from read(Exists(layout.locks), Get(layout.epoch))
     is_same = not isinstance(epoch, NoNode) and unwrap(epoch).stat.czxid == epoch_node.stat.czxid
     if isinstance(locks, NoNode) and is_same:
@@ -263,11 +261,11 @@ def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
 
 
 def _predict_epoch(layout: Layout, session: SessionView) -> Steps[tuple[Check, int, int] | None]:
-    """Predict the value and version of ``/epoch`` after this session's pending transactions, and return a guard too.
+    """Predict ``/epoch`` after this session's pending transactions, so that concurrent lock creations can all succeed.
 
-    Otherwise only one of the session's concurrent lock creations would succeed per round. Each increments both value
-    and version, so a wrong prediction fails the version check. Only a repair adds more to the value, and it also
-    changes the namespace node, which the guard checks. Return ``None`` if the namespace was deleted.
+    Return ``(namespace check, value, version)``, or ``None`` if the namespace was deleted. Each creation increments
+    both value and version, so a wrong prediction fails the version check. Only a repair adds more to the value. A
+    repair also changes the namespace node, so it fails the namespace check.
     """
     namespace, epoch = yield from read(Get(layout.namespace), Get(layout.epoch))
     if isinstance(namespace, NoNode) or isinstance(epoch, NoNode):
@@ -292,9 +290,9 @@ def _check_issued(attempt: Attempt, current: int) -> Steps[None]:
 
 
 def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[None]:
-    """Create the namespace in one transaction, unless another client has. Raise `NamespaceDamaged` if it is partial.
+    """Create the namespace in one transaction, unless it exists. Raise `NamespaceDamaged` if it is incomplete.
 
-    ``identity`` is the data of the namespace node, and ``issued`` the initial value of ``/epoch``.
+    ``identity`` is the data of the namespace node, and ``issued`` is the initial value of ``/epoch``.
     """
     # Read the namespace node again at the end, to distinguish missing children from a concurrent deletion.
     found, locks, epoch, found_again = yield from read(
@@ -315,7 +313,7 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
     else:
         node: Node = unwrap(found)
         if not isinstance(epoch, NoNode):
-            return  # another client has created it
+            return  # another client has created the namespace
         if isinstance(found_again, NoNode) or unwrap(found_again).stat.czxid != node.stat.czxid:
             return
         if node.data or not isinstance(locks, NoNode):

@@ -28,14 +28,14 @@ def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
         try:
             yield from send_one(Multi(tuple(Delete(path) for path in to_delete)))
         except ConnectionLost:
-            continue  # the next read shows whether it was applied
+            continue  # the next read shows whether the deletion was applied
         except NoNode:  # the holder is releasing the lock concurrently
             yield Backoff(tries)
             tries += 1
 
 
 def resolve_slot_name(layout: Layout, lock_name: str) -> Steps[str]:
-    """Return the semaphore's name if ``lock_name`` is one of its slots, as shown in messages, or else ``lock_name``."""
+    """Map the name of a semaphore slot (``name#slot``) to the semaphore's name. Return any other name unchanged."""
     semaphore, separator, slot = lock_name.rpartition("#")
     if separator and semaphore and slot.isascii() and slot.isdecimal():
         queue = yield from read_queue([layout.lock(semaphore)])

@@ -32,7 +32,7 @@ def open_as_first(
 ) -> Steps[None]:
     """Create the counter path and the attempt's node in one transaction with ``changes``, which set the epoch.
 
-    If the attempt is not queued afterwards, raises the transaction's failure, or `NoNode` if the node was deleted.
+    Raises the transaction's error if it failed, or `NoNode` if the new node has already been deleted.
     """
     attempt.creating(epoch)
     connection = session.connection

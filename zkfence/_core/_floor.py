@@ -1,4 +1,4 @@
-"""The floor for retiring marks: the lowest epoch of any present or future grant of the locks with a prefix.
+"""Computing the floor for retiring marks: the lowest epoch that a current or future grant can have.
 
 The proof is in docs/internals/protocol.md, "Retiring marks". The floor of a repair, in `_repair`, is unrelated.
 """
@@ -44,10 +44,11 @@ class Floor(NamedTuple):
 def find_floor(
     layout: Layout, prefix: str, on_progress: Callable[[int, int], object], *, estimate: bool = False
 ) -> Steps[Floor]:
-    """Compute the floor. An ``estimate`` writes nothing to ZooKeeper, but may be too high and must not be stored.
+    """Compute the floor of all locks whose names start with ``prefix``.
 
-    Raises `RepairRefused` without a namespace, `NamespaceDamaged`, `SessionLost`, and `AccessDenied` for an unreadable
-    lock, which could have any epoch.
+    If ``estimate`` is true, nothing is written to ZooKeeper, but the result may be too high and must not be stored.
+    Raises `RepairRefused` if there is no namespace, `NamespaceDamaged` or `SessionLost`. An unreadable lock could have
+    any epoch, so it raises `AccessDenied`.
     """
     while True:
         _, before, issued = yield from read(Sync(layout.namespace), Get(layout.namespace), Get(layout.epoch))
@@ -101,9 +102,9 @@ def _names(layout: Layout, prefix: str) -> Steps[Sequence[str]]:
 
 
 def _cancel_opening(lock: str, children: Sequence[str]) -> Steps[Sequence[str]]:
-    """Delete a placeholder's marker, so that its client cannot open the lock in an old shared epoch.
+    """Delete a placeholder's marker, so that its client cannot finish creating the lock in an old shared epoch.
 
-    Return the lock's children afterwards, because that client may have won the race.
+    Return a new listing of the lock's children, because that client may have finished first.
     """
     for marker in (name for name in children if name.startswith("0") and name.isdecimal()):
         while True:

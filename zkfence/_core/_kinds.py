@@ -35,12 +35,10 @@ READ: Final = Kind(_READER, Mode.READ, _READERS_AND_WRITERS, compatible=frozense
 
 @lru_cache(maxsize=256)
 def semaphore(permits: int) -> Kind:
-    """Return the lock type of a semaphore with this number of permits."""
     prefix = f"s{permits}-"
     return Kind(prefix, Mode.WRITE, frozenset({prefix}), permits=permits, capacity=permits)
 
 
 def kind_of(prefix: str) -> Kind:
-    """Return the lock type for a node name prefix."""
     kinds = {EXCLUSIVE.prefix: EXCLUSIVE, READ.prefix: READ}
     return kinds.get(prefix) or semaphore(int(prefix[1:-1]))

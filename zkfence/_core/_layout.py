@@ -40,7 +40,6 @@ def parse_node_name(name: str) -> NodeName | None:
 
 
 def sequence_of(path: str) -> int:
-    """Return the sequence number at the end of a contender's path."""
     return int(path.rpartition("/")[2].partition("-")[2])
 
 
@@ -61,8 +60,6 @@ def epochs_in(names: Iterable[str]) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The paths of one namespace."""
-
     namespace: str
 
     def __post_init__(self) -> None:
@@ -116,7 +113,6 @@ def slot_name(lock_name: str, slot: int) -> str:
 
 
 def dump(**fields: object) -> bytes:
-    """Serialize ``fields`` as a compact, versioned JSON object."""
     return json.dumps({"v": FORMAT, **fields}, ensure_ascii=False, separators=(",", ":")).encode()
 
 
@@ -125,7 +121,7 @@ HANDOFF: Final = "handoff"  # the key in a contender's node data; see `allows_ha
 
 
 def allows_handoff(data: bytes) -> bool:
-    """Return whether the contender guarantees that a deletion event for its node is not a downgrade or a repair."""
+    """Return whether a deletion event for this contender can be trusted: it never means a downgrade or a repair."""
     return fields_of(data).get(HANDOFF) == 1
 
 
@@ -169,15 +165,15 @@ def load_epoch(path: str, data: bytes) -> int:
 
 
 def dump_watermark(number: int, czxid: int) -> bytes:
-    """Serialize the watermark: all contenders up to ``number`` have left. ``czxid`` identifies the holder's node."""
+    """Serialize a watermark, which states that all contenders up to ``number`` have left. ``czxid`` is the holder's."""
     return dump(gone=number, by=czxid)
 
 
 def load_watermark(data: bytes, czxid: int = 0) -> int:
-    """Return the number up to which all contenders have left, or -1 if it is unknown, which only costs a listing.
+    """Return the number up to which all contenders have left. If that is unknown, return -1, which forces a listing.
 
-    ``czxid`` is the counter path's creation id. A watermark by an older holder is ignored, because it comes from a
-    delayed release in a deleted namespace.
+    ``czxid`` is the counter path's creation id. A watermark is ignored if its writer's node is older than that, because
+    it comes from a delayed release in a deleted namespace.
     """
     fields = fields_of(data) if data else {}
     gone, holder = fields.get("gone"), fields.get("by", czxid)
@@ -190,8 +186,8 @@ def load_watermark(data: bytes, czxid: int = 0) -> int:
 class Identity:
     """The data of the namespace node. ``id`` is included in stamps; the other fields are set only by a repair.
 
-    Locks whose epoch is at most ``floor`` must be retired, so that their next token is above it. It is stored so that
-    an interrupted repair can resume. ``former`` lists the namespace's previous ids.
+    ``floor`` is the epoch up to which locks must be retired, and is stored so that an interrupted repair can resume.
+    ``former`` lists the namespace's previous ids.
     """
 
     id: str
@@ -203,7 +199,6 @@ class Identity:
 
 
 def load_identity(path: str, data: bytes) -> Identity:
-    """Parse the data of the namespace node. Raises `NamespaceDamaged` if it is invalid."""
     namespace_id = load_namespace_id(path, data)
     fields = json.loads(data)
     floor, former = fields.get("floor", 0), fields.get("former", [])

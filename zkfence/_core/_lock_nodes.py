@@ -1,4 +1,4 @@
-"""Batched listing of many locks' nodes, which shows their contenders and last use without reading node data."""
+"""Listing the contenders and the last use of many locks in batches, without reading node data."""
 
 from __future__ import annotations
 
@@ -12,15 +12,13 @@ from ._operations import Children, Listing, NoNode, Stat, Steps, read_many
 
 
 class QueueEntry(NamedTuple):
-    """A contender's entry in a lock's queue."""
-
     token: Token
     prefix: str
     path: str
 
 
 class LockNodes(NamedTuple):
-    """The listings of a lock's node and of those counter paths that still existed."""
+    """The listings of a lock's node and its counter paths. Counter paths that were just deleted are omitted."""
 
     path: str
     node: Listing
@@ -28,7 +26,7 @@ class LockNodes(NamedTuple):
 
     @property
     def entries(self) -> Sequence[QueueEntry]:
-        """The contenders of all epochs in order, except those with a closing number, which are about to requeue."""
+        """The contenders of all epochs in queue order, except those past the sequence limit, which will requeue."""
         return [
             QueueEntry(Token.of(epoch, each.number), each.prefix, f"{counter_path(self.path, epoch)}/{each.name}")
             for epoch, listing in self.counters.items()

@@ -37,8 +37,6 @@ class Stat(Protocol):
 
 
 class Node(NamedTuple):
-    """A node's data and stat."""
-
     data: bytes
     stat: Stat
 
@@ -63,8 +61,6 @@ class Listing:
 
 
 class Created(NamedTuple):
-    """The full path and stat of a newly created node."""
-
     path: str
     stat: Stat
 
@@ -78,7 +74,7 @@ class Get(NamedTuple):
     path: str
     watch: bool = False
     seal: Seal | None = None
-    under: Seal | None = None  # with ``watch``: report a deletion as `Deleted`, with this seal
+    under: Seal | None = None  # requires ``watch``; a deletion is then reported as `Deleted` with this seal
 
 
 class GetAcl(NamedTuple):
@@ -94,8 +90,8 @@ class Exists(NamedTuple):
 
 
 class Children(NamedTuple):
-    """List a node's children, returning a `Listing`. With ``shared``, a pending listing of the same session may be
-    reused, since its response reflects everything that the session has observed so far.
+    """List a node's children, returning a `Listing`. If ``shared`` is true, an identical request in flight may be
+    reused. That is safe because its response reflects everything that the session has observed so far.
     """
 
     path: str
@@ -174,7 +170,7 @@ class NotEmpty(Failure):
 
 
 class ConnectionLost(Failure):
-    """The request got no response and may have been applied. Reported after the reconnect, so retry immediately."""
+    """The request got no response, but may have been applied. Reported after reconnecting, so retries need no delay."""
 
 
 class Throttled(ConnectionLost):
@@ -189,7 +185,7 @@ class SessionLost(Failure):
 
 
 class PastHolder(NamedTuple):
-    """The identity of a node that held the lock exclusively, which implies that all earlier contenders have left."""
+    """A former exclusive holder's node. Its release implies that all earlier contenders have left too."""
 
     path: str
     czxid: int
@@ -197,7 +193,7 @@ class PastHolder(NamedTuple):
 
 
 class Deleted(NamedTuple):
-    """A deletion event from a watch that was set after ``seal``. Until that fires, ``path`` cannot have been reused."""
+    """A deletion event from a watch that was set after ``seal``. The path is not reused while the seal is intact."""
 
     path: str
     seal: Seal
@@ -209,8 +205,8 @@ Departure = PastHolder | Deleted
 class Batch(NamedTuple):
     """Operations that are pipelined and executed in order, returning `Replies`. A failure does not stop later ones.
 
-    ``leaving`` is set if the only operation deletes this holder's node and a waiter of the same session watches it.
-    That waiter's `WaitChanged` then returns the `PastHolder` when the response arrives, not on the earlier watch event.
+    ``leaving`` is set if the batch only deletes a holder's node that a waiter in the same session is watching. The
+    waiter is then woken by the response instead of the watch event, and its `WaitChanged` returns the `PastHolder`.
     """
 
     operations: tuple[Operation, ...]
@@ -255,7 +251,6 @@ Steps = Generator[Effect, Any, T]
 
 
 def send(*operations: Operation, leaving: PastHolder | None = None) -> Steps[Replies]:
-    """Send the operations as one `Batch` and return the replies."""
     return cast(Replies, (yield Batch(operations, leaving)))
 
 
@@ -269,7 +264,6 @@ def creates_persistent(batch: Batch) -> bool:
 
 
 def unwrap(result: object) -> Any:
-    """Return ``result``, or raise it if it is an exception."""
     if isinstance(result, Exception):
         raise result
     return result

@@ -23,9 +23,7 @@ class ContenderOrder:
         return index < len(self._all) and self._all[index].name == name
 
     def ahead(self, number: int, limit: int, ignored: Set[str] = frozenset()) -> Sequence[NodeName]:
-        """Return up to ``limit`` contenders that directly precede ``number``, skipping those with ``ignored``
-        prefixes.
-        """
+        """Return the last ``limit`` contenders before ``number``, excluding the prefixes in ``ignored``."""
         candidates: Sequence[NodeName] = self._all
         if ignored:
             if ignored not in self._filtered:

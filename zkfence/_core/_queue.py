@@ -6,29 +6,29 @@
       ▼        │          │        │
     READ ──► DECIDE ──► WATCH ──► WAIT
                │                   │
-    no blocker └──────► PROVE ◄────┘ handoff
+    no blocker └─────► CONFIRM ◄───┘ handoff
                           └──► granted
 
 READ (`_read_snapshot`) takes a *snapshot* of the counter path: a `Listing` of its children, or only its `Node` (data
-and stat), whose size does not depend on the length of the queue. The contender's own node is confirmed *after* the
+and stat), whose size does not depend on the length of the queue. The contender's own node is checked *after* the
 snapshot. It therefore existed at that time, and contenders that join later queue behind it.
 
 DECIDE (`_blockers_from_listing`, `_blockers_from_stat`) finds the `Blockers`.
 
-- No blockers: go to PROVE. The exception is the first snapshot, which was sent with the create. It does not confirm
-  the own node, so go to READ.
+- No blockers: go to CONFIRM. The exception is the first snapshot, which was sent with the create. It does not show
+  that the contender's node exists, so go to READ.
 - A `Node` is inconclusive: go to READ, for a listing.
 - Blockers: go to WATCH. A non-blocking acquisition raises `WouldBlock` instead, but only on the evidence of a listing.
 
-WATCH (`_watch`) watches the blockers and the own node, but not the whole queue, to avoid a thundering herd. If a
-blocker no longer exists, the snapshot is outdated, so go to READ.
+WATCH (`_watch`) watches only the blockers and the contender's node, to avoid a thundering herd. If a blocker
+no longer exists, the snapshot is outdated, so go to READ.
 
 WAIT (`_wait_for`) sleeps until a watched node or the connection changes. It then goes to READ, because a blocker may
-have given up while others remain ahead. The exception is a *handoff*, which goes to PROVE and saves a round trip: the
-events show that the last blocker has left and that the own node outlived it (`_is_handed_over`).
+have timed out while others remain ahead. The exception is a *handoff*, which goes to CONFIRM and saves a round trip:
+the events show that the last blocker has left and that the contender's node outlived it (`_is_handed_over`).
 
-PROVE (`_prove`) requires a recent quorum write, because a server that is partitioned from its leader still serves
-reads. Every state raises `StartOver` if it finds the own node deleted, and `SessionLost` if the session has expired.
+CONFIRM (`_prove`) requires a recent quorum write, because a server that is partitioned from its leader still serves
+reads. Every state raises `StartOver` if the contender's node is missing, and `SessionLost` if the session has expired.
 
 A `Node` has no names, so an exclusive contender in a long queue infers its `Predecessor`, which has its own states::
 
@@ -98,7 +98,7 @@ class WouldBlock(Exception):
 
 
 class Segment(NamedTuple):
-    """The part of a lock's queue that is in one counter path and has numbers below ``before``."""
+    """The contenders in one counter path whose sequence numbers are below ``before``."""
 
     counter: str
     order: ContenderOrder
@@ -109,21 +109,19 @@ class Predecessor(Enum):
     """The state of the contender directly ahead, as far as it is known without a listing."""
 
     PRESUMED = auto()  # its name can be computed from its number
-    DEPARTED = auto()  # it has probably left, and the watermark may show that all others have too
+    DEPARTED = auto()  # it has probably left; the watermark may show that all earlier contenders have too
     UNKNOWN = auto()  # the next snapshot must be a listing
 
 
 class Blockers(NamedTuple):
-    """The contenders of which one must leave before the lock can be granted. ``paths`` is empty if it can be now."""
+    """The contenders that block a waiter, which must wait for one of them to leave. Empty ``paths`` means none."""
 
     paths: Sequence[str] = ()
     is_only: bool = False  # no other contender can block, so a handoff is possible
-    second: str = ""  # the contender ahead of the blocker, whose departure may make a handoff possible
+    second: str = ""  # the contender ahead of the blocker; once it leaves, a handoff may be possible
 
 
 class Wakeup(Enum):
-    """The outcome of waiting for the blockers."""
-
     MISSING = auto()  # a blocker did not exist when the watch was set
     RECHECK = auto()  # the queue may have changed
     HANDOFF = auto()  # the lock can be granted without another read
@@ -137,8 +135,6 @@ class Watched(NamedTuple):
 
 
 class Queue:
-    """The state machine of one waiting contender. See the module's docstring for its states."""
-
     def __init__(
         self, attempt: Attempt, session: SessionView, facts: LockFacts, number: int, *, wait: bool, ceiling: int
     ) -> None:
@@ -149,10 +145,10 @@ class Queue:
         self._wait = wait
         self._ceiling = ceiling
         self._counter = attempt.counter
-        # A predecessor in the same session reports its release directly, so it needs no handoff by event.
+        # A predecessor in the same session reports its release directly, so no watch event is needed for the handoff.
         self._expects_handoff = attempt.kind.capacity == 1 and not facts.prediction.is_alone
         self._predecessor = Predecessor.PRESUMED
-        self._predecessor_number = number - 1  # no contender has a number between this one and `number`
+        self._predecessor_number = number - 1  # the highest number that a contender ahead can have
         self._length = 0  # the number of children in the last snapshot
         self._older: Sequence[Segment] = ()  # the older epochs that had contenders at the last snapshot
         self._watched: dict[str, Watched] = {}
@@ -197,7 +193,7 @@ class Queue:
         return self._attempt.connection == self._session.connection
 
     def _read_snapshot(self) -> Steps[Node | Listing]:
-        """Read the counter path, and then the contender's own node unless the listing is enough to confirm it."""
+        """Read the counter path. Then read the contender's own node, unless the listing confirms that it exists."""
         attempt, facts = self._attempt, self._facts
         self._older = () if facts.older_epochs_empty else (yield from self._read_older_epochs())
         lists = (
@@ -268,7 +264,7 @@ class Queue:
         if self._predecessor is not Predecessor.PRESUMED or not self._attempt.kind.is_exclusive:
             return None
         path = self._presumed_path(number)
-        # With two children, the other one is the predecessor only if a watch set after this snapshot finds it.
+        # If there are two children, the other one is known to be the predecessor only once a later read finds it.
         is_only = watermark == number - 1 or (self._length == 2 and path not in self._watched)
         return Blockers([path], is_only, "" if is_only else self._presumed_path(number - 1))
 
@@ -298,7 +294,7 @@ class Queue:
         nearest, wakeup = blockers.paths[-1], Wakeup.MISSING
         if (yield from self._watch(blockers)):
             second = blockers.second if self._watched[nearest].hands_off else ""
-            # If the second contender has already left, a short queue is listed again to enable the handoff.
+            # If the contender ahead of the blocker has already left, list a short queue again to enable the handoff.
             is_outdated = second and second not in self._watched and self._length <= _SHORT_QUEUE
             wakeup = Wakeup.RECHECK if is_outdated else (yield from self._wait_for(blockers, second))
         self._predecessor = Predecessor.PRESUMED if nearest in self._watched else Predecessor.DEPARTED
@@ -325,7 +321,7 @@ class Queue:
             owner = unwrap(node).stat.ephemeralOwner
             if not owner:
                 raise ForeignNode(path)  # a persistent node would block the lock indefinitely
-            # A deletion in the same session may mean that the session is closing, which deletes the waiter's node too.
+            # A blocker in the same session may be deleted because the session is closing, which deletes this node too.
             hands_off = seal is not None and owner != self._attempt.session_id and allows_handoff(node.data)
             self._watched[path] = Watched(node.stat.czxid, hands_off)
         return all(path in self._watched for path in blockers.paths)
@@ -348,7 +344,7 @@ class Queue:
         self._watched = {path: each for path, each in self._watched.items() if path not in fired}
 
     def _is_handed_over(self, blockers: Blockers, fired: Set[str | Departure]) -> bool:
-        """Return whether the events prove that the single blocker has left and that no other contender can block."""
+        """Return whether the events show that the single blocker has left and that no other contender can block."""
         (path,) = blockers.paths
         blocker, namespace = self._watched[path], self._facts.namespace
         if PastHolder(path, blocker.czxid, namespace.id) in fired:
@@ -356,7 +352,7 @@ class Queue:
         has_left = blocker.hands_off and Deleted(path, namespace.seal) in fired
         return has_left and blockers.is_only and self._facts.is_sealed(self._session)
 
-    # --- PROVE ------------------------------------------------------------------------------------------------------
+    # --- CONFIRM ----------------------------------------------------------------------------------------------------
 
     def _grant(self) -> Steps[Granted]:
         yield from self._prove()
@@ -369,7 +365,7 @@ class Queue:
         """Send quorum writes until the session's lease is long enough for a grant."""
         tries = 0
         while not is_proved(self._session):
-            if tries:  # after a process pause, only a further write half a tick later extends the lease
+            if tries:  # after a process pause, the lease is extended only by a second write, half a tick later
                 yield Backoff(tries)
             tries += 1
             replies = yield from send(Multi((Check(self._attempt.path),)))
@@ -381,7 +377,7 @@ class Queue:
 
 
 def grant(attempt: Attempt, session: SessionView, facts: LockFacts, number: int) -> Granted:
-    """Build the grant, once no contender blocks and `is_proved` is true. Raises `SessionLost`."""
+    """Build the grant. Call this only if no contender blocks and `is_proved` returns true. Raises `SessionLost`."""
     if attempt.session_id != session.session_id:
         raise SessionLost  # a lagging server may still show the expired session's node
     attempt.facts = facts
@@ -389,7 +385,7 @@ def grant(attempt: Attempt, session: SessionView, facts: LockFacts, number: int)
 
 
 def is_proved(session: SessionView) -> bool:
-    """Return whether a recent quorum write has left the session enough lease for a grant."""
+    """Return whether enough of the session's lease remains to grant a lock."""
     return session.remaining() >= session.session_timeout / _MIN_LEASE_DIVISOR
 
 

@@ -46,7 +46,7 @@ def find_own_nodes(attempt: Attempt, session: SessionView) -> Steps[list[Created
 
 
 def find_own_node(attempt: Attempt, session: SessionView) -> Steps[Created | None]:
-    """Return the node that a create with a lost response produced, if any. Of duplicates, only the lowest is kept."""
+    """Find the attempt's node after a lost create response. If there are several, delete all but the first."""
     found = yield from find_own_nodes(attempt, session)
     for duplicate in found[1:]:
         yield from ensure_deleted(duplicate.path, duplicate.stat.czxid)
@@ -88,13 +88,13 @@ def guid_of(data: bytes) -> str | None:
 def ensure_deleted(
     path: str, czxid: int, *, is_own: bool = False, along: SetData | None = None, leaving: PastHolder | None = None
 ) -> Steps[None]:
-    """Delete the node with this creation id, retrying until confirmed. Raises `SessionLost`, which also deletes it.
+    """Delete the node with this creation id, retrying until confirmed. Raises `SessionLost` if the session expires.
 
-    ``along`` is applied in the same transaction. It is dropped if the node was already deleted, or if ZooKeeper rejects
-    the transaction because of an ACL or a quota.
+    The write ``along`` is applied in the same transaction. It is skipped if the node was already deleted, or if
+    ZooKeeper rejects the transaction because of an ACL or a quota.
 
     A recreated namespace may have another node at the same path, so the creation id is checked first, unless ``is_own``
-    is set (see `Attempt.owns_path`). ZooKeeper cannot delete by creation id, so a race of one round trip remains.
+    is true (see `Attempt.owns_path`). ZooKeeper cannot delete by creation id, so a race of one round trip remains.
     """
     while True:
         if not is_own:
@@ -118,8 +118,9 @@ def ensure_deleted(
 
 
 def _is_gone(stat: object, czxid: int) -> bool:
-    """Return whether the result of `Exists` shows that the node was deleted or replaced. An unreadable node counts
-    as present and is deleted anyway, or a mistyped ``acl`` would block the lock for the rest of the session.
+    """Return whether the result of `Exists` shows that the node was deleted or replaced.
+
+    An unreadable node counts as present, so that a mistyped ``acl`` cannot block the lock until the session expires.
     """
     return not isinstance(stat, AccessDenied) and (isinstance(stat, NoNode) or unwrap(stat).czxid != czxid)
 
@@ -134,7 +135,7 @@ def remove_marker(attempt: Attempt) -> Steps[None]:
 
 
 def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
-    """Delete all of the attempt's nodes. Raises `SessionLost` if the session expires first, which also deletes them."""
+    """Delete all of the attempt's nodes. Raises `SessionLost` if the session expires, which removes them anyway."""
     yield from remove_marker(attempt)
     if attempt.state is AttemptState.QUEUED and attempt.session_id == session.session_id:
         is_own = attempt.owns_path(session)
@@ -200,7 +201,6 @@ def _past_holder(attempt: Attempt) -> PastHolder | None:
 
 
 def _watermark(attempt: Attempt) -> SetData | None:
-    """Return the write that stores the watermark on release, if there is one."""
     return (
         None
         if attempt.watermark is None

@@ -67,7 +67,7 @@ _SEMAPHORE: Final = "s"
 
 @dataclass(frozen=True, slots=True)
 class NamespaceState:
-    """A namespace's identity and the last epoch that it has issued."""
+    """A namespace's identity and its last issued epoch."""
 
     identity: Identity
     issued: int
@@ -104,7 +104,7 @@ def _read_snapshot(layout: Layout) -> Steps[_Snapshot | None]:
 def plan_raise(
     layout: Layout, before: NamespaceState | None, epoch: int, namespace_id: str | None = None
 ) -> NamespaceState:
-    """Return the state in which the namespace's next tokens are above ``epoch``. Epochs never decrease.
+    """Compute the namespace state that makes all new tokens higher than ``epoch``. Epochs never decrease.
 
     ``namespace_id`` is the new id, or ``None`` to keep the current one. Raises `EpochExhausted`, or `RepairRefused` if
     there is neither a namespace nor a new id.
@@ -135,7 +135,7 @@ def plan_raise(
 
 
 def objections(before: NamespaceState | None, after: NamespaceState) -> list[str]:
-    """Return the reasons why this change is probably a mistake."""
+    """Return the reasons to suspect that changing the namespace from ``before`` to ``after`` is a mistake."""
     found = []
     if before is not None and after.identity.id != before.identity.id and after.identity.id in before.identity.former:
         found.append(
@@ -203,7 +203,7 @@ def _transaction(layout: Layout, snapshot: _Snapshot, lead: int, after: Namespac
 
 
 def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
-    """Return the node names of all locks, after a sync with the leader. Full paths would use twice the memory."""
+    """Sync with the leader and return the node names of all locks. Names use half the memory of full paths."""
     _, listing = yield from read(Sync(layout.locks), Children(layout.locks))
     if isinstance(listing, NoNode):
         raise NamespaceDamaged(layout.locks, "it does not exist")
@@ -211,8 +211,6 @@ def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
 
 
 class RetireStatus(Enum):
-    """The outcome of an attempt to retire a lock."""
-
     ABOVE = auto()  # the lock's next token is already above the floor
     RETIRED = auto()  # the lock was deleted, and will be recreated above the floor
     DUE = auto()  # dry run only: the lock could be deleted now
@@ -229,8 +227,8 @@ class RetireResult(NamedTuple):
 def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
     """Run an acquisition, but stop and return ``None`` before it creates a persistent node.
 
-    A client without ADMIN permission cannot read the namespace's ACL, so its nodes could lock other clients out. They
-    are not needed either: the next client moves a deleted or exhausted lock above the floor.
+    A client without ADMIN permission cannot copy the namespace's ACL, so such nodes could lock other clients out. The
+    repair does not need them, because the next client moves a deleted or exhausted lock above the floor.
     """
     reply: Any = None
     try:
@@ -249,12 +247,13 @@ def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
 def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool = False) -> Steps[RetireResult]:
     """Delete ``lock`` with its counter paths, if its epoch is at most ``floor`` and it has no contenders.
 
-    If the attempt ``own`` holds the lock, it is deleted too, together with the waiters behind it, which requeue in the
-    lock's next epoch. Raises `NamespaceDamaged` or `SessionLost`.
+    If the attempt ``own`` holds the lock, its node and the waiters behind it are deleted too. The waiters then requeue
+    in the lock's next epoch. Raises `NamespaceDamaged` or `SessionLost`.
     """
     tries = 0
     while True:
-        # The epoch is read last, or a placeholder that was opened in between would count as a busy lock in epoch 1.
+        # Read the epoch last. A placeholder that becomes a lock between the reads would otherwise appear busy in epoch
+        # 1.
         children, found = yield from read(Children(lock), Get(lock))
         if isinstance(found, NoNode) or isinstance(children, NoNode):
             return RetireResult(RetireStatus.ABOVE)
@@ -290,7 +289,7 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool =
             yield Backoff(tries)
             tries += 1
         except ConnectionLost:
-            continue  # the next read shows whether it was applied
+            continue  # the next read shows whether the deletion was applied
         else:
             if own is not None:
                 own.clear_node()
@@ -298,9 +297,9 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool =
 
 
 def _is_deletable(path: str, own: Attempt | None) -> bool:
-    """Return whether ``path`` may be deleted in one transaction with ``own``, which holds the lock.
+    """Return whether ``path`` may be deleted in one transaction with the node of ``own``, which holds the lock.
 
-    All lower numbers had left when it was granted and cannot return, so every other contender is a waiter.
+    Earlier contenders left before the lock was granted and cannot return, so every other contender is a waiter.
     """
     counter, _, name = path.rpartition("/")
     return (

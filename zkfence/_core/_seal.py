@@ -6,7 +6,7 @@ from typing import Protocol
 
 
 class Seal:
-    """A watch that is polled, not awaited. Until it fires, no response can reflect a change of its node.
+    """A watch that is polled instead of awaited. It fires before any response reflects a change to its node.
 
     Each instance must be set by exactly one `Get`.
     """

@@ -31,11 +31,11 @@ from ._queue import Granted, StartOver
 from ._release import leave
 
 _SLOT_BATCH: Final = 16  # slots to check per round trip; the first batch usually has a free one
-_MAX_RETRIES: Final = 5  # for a non-blocking acquisition, whose slots other clients may have probed concurrently
+_MAX_RETRIES: Final = 5  # for non-blocking calls, because concurrent attempts can make a free slot appear busy
 
 
 class SlotAcquisition:
-    """Queue for a permit, then take a free slot."""
+    """A semaphore acquisition, which queues for a permit and then takes a free slot."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class SlotAcquisition:
             tries += 1
 
     def _acquire_slot(self) -> Steps[Granted | None]:
-        """Acquire a free slot. Raises `SessionLost` or `StartOver` if the permit is lost; a slot may then be held."""
+        """Acquire a slot. If the permit is lost, raises `SessionLost` or `StartOver` without releasing the slot."""
         (permit,) = self.queue.attempts
         for tries in count():
             for start in range(0, len(self._slots), _SLOT_BATCH):
@@ -97,7 +97,7 @@ class SlotAcquisition:
                     yield from self._leave_slot()
             if not self._wait and tries == _MAX_RETRIES:
                 break
-            # All slots can be busy while a holder is releasing, or if one has lost its permit but not its slot.
+            # All slots can be busy if a holder is still releasing its slot, or has lost its permit but not its slot.
             yield Backoff(tries)
         return None
 
@@ -107,9 +107,10 @@ class SlotAcquisition:
             self._slot_acquisition = None
 
     def _find_free(self, slots: Sequence[int], *, allow_partial: bool) -> Steps[Sequence[int]]:
-        """Return the slots that appear to be free. With ``allow_partial``, skip uncached ones if a cached one is free.
+        """Return the slots that appear free. If ``allow_partial`` is true and a cached slot is free, skip uncached
+        ones.
 
-        A slot that appears free may be held in an older epoch for a long time, so a retry must check all of them.
+        A slot that appears free may be held in an older epoch for a long time, so a retry must check all slots.
         """
         (permit,) = self.queue.attempts
         session_id = self._session.session_id

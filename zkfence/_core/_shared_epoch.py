@@ -1,4 +1,4 @@
-"""Opening new locks without competing for ``/epoch``. The proof is in docs/internals/protocol.md, "Shared epochs"."""
+"""Creating locks without competing for ``/epoch``. The proof is in docs/internals/protocol.md, "Shared epochs"."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from ._release import remove_marker
 def may_share(attempt: Attempt) -> bool:
     """Return whether the attempt may use a shared epoch, which requires write permission on the placeholder.
 
-    Semaphore slots may not, because an eviction identifies their holders by distinct tokens.
+    Semaphore slots never share an epoch, because eviction needs a distinct token for each holder.
     """
     is_writable = attempt.may_write is not None and attempt.may_write()
     return is_writable and not attempt.path and not may_be_slot(attempt.lock_name)
@@ -40,7 +40,7 @@ def may_share(attempt: Attempt) -> bool:
 def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
     """Return a value that changes whenever a lock is deleted, given the stat of ``/locks``, or ``None`` if unknown.
 
-    ``cversion`` counts creations plus deletions of children. It overflows long before the server's counter stops.
+    ``cversion`` counts child creations plus deletions. It turns negative long before the server stops counting.
     """
     if isinstance(locks, Exception) or locks.cversion < 0:
         return None
@@ -48,14 +48,14 @@ def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
 
 
 def share_epoch(layout: Layout, lock: str, namespace: Namespace) -> Steps[None]:
-    """Try once to set ``namespace.shared``, unless another client has opened ``lock`` by now."""
+    """Make one attempt to set ``namespace.shared``, unless another client has already created ``lock``."""
     locks, node, opened = yield from read(Exists(layout.locks), Get(layout.epoch), Exists(lock))
     if isinstance(node, Node) and namespace.shared is None and isinstance(opened, NoNode):
         namespace.shared = yield from _issue(layout, locks, node)
 
 
 def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedEpoch | None]:
-    """Issue the epoch after the one in ``node``, which is ``/epoch`` as it was read *after* ``locks``."""
+    """Issue the next epoch as a shared epoch. ``node`` is ``/epoch``, and must have been read *after* ``locks``."""
     epoch = load_epoch(layout.epoch, node.data) + 1
     if epoch >= EPOCHS:
         return None
@@ -85,7 +85,8 @@ def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -
     if created is None and isinstance(node, Node):
         issued = load_epoch(layout.epoch, node.data)
         if shared.deletions is None or deletions(locks) != shared.deletions or shared.epoch > issued:
-            # Every earlier incarnation was deleted before the placeholder was created, so none is above `issued`.
+            # Earlier locks of this name were deleted before the placeholder existed, so none had an epoch above
+            # `issued`.
             is_contended = issued > shared.epoch  # without contention, the plain compare-and-set is faster
             shared = yield from _issue(layout, locks, node)
             namespace.shared = shared if is_contended else None

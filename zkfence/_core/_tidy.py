@@ -3,8 +3,8 @@
 This cannot revoke a grant or reissue a token. ZooKeeper does not delete a node that has children, so a deleted lock has
 no contenders, and the next acquisition recreates it in a higher epoch.
 
-ZooKeeper records only the zxid of a lock's last use, not its time. Other stats pair a zxid with a time, so a lock is
-known to have been idle since the time of the next such zxid.
+ZooKeeper records only the zxid of a lock's last use, not its time. The time is bounded by the next higher zxid that has
+a timestamp in some node's stat.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from ._operations import (
 class ZxidTimes:
     """Bounds on the times of transactions, collected from the stats of lock nodes.
 
-    ``last_before`` is the highest zxid that is known to precede ``time`` (Unix time), and ``newest`` the highest one
-    whose time is known. Both are 0 if there is none.
+    ``last_before`` is the highest zxid that is known to precede ``time`` (Unix time), or 0 if there is none.
+    ``newest`` is the highest zxid whose time is known, or 0 if there is none.
     """
 
     def __init__(self, time: float) -> None:
@@ -54,7 +54,7 @@ class ZxidTimes:
 def record_timestamp(path: str) -> Steps[None]:
     """Rewrite the data of the lock's counter path, so that its stat pairs the current zxid with a time.
 
-    A rarely used lock preserves that timestamp longest. Failures are ignored, because the next run retries.
+    The timestamp survives longest on a rarely used lock. Failures are ignored, because the next run retries.
     """
     lock = (yield from read_lock_nodes([path]))[path]
     if not isinstance(lock, LockNodes) or not lock.counters:
@@ -66,9 +66,9 @@ def record_timestamp(path: str) -> Steps[None]:
 
 
 def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mapping[str, LockError | None]]:
-    """Delete those of up to 100 locks that are empty and were not used after the zxid ``last``.
+    """Delete the locks in ``paths`` (at most 100) that are empty and were not used after the zxid ``last``.
 
-    The result maps each lock that no longer exists to ``None``, and each one that could not be deleted to the error.
+    The result maps each deleted or missing lock to ``None``, and each lock that could not be deleted to its error.
     Raises `SessionLost` or `NamespaceDamaged`.
     """
     outcomes: dict[str, LockError | None] = {}
@@ -99,7 +99,7 @@ def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mappin
             if isinstance(result, SessionLost):
                 raise SessionLost
             if isinstance(result, ConnectionLost):
-                remaining.append(lock.path)  # the next read shows whether it was applied
+                remaining.append(lock.path)  # the next read shows whether the deletion was applied
             elif isinstance(result, LockError):
                 outcomes[lock.path] = result
             elif not isinstance(result, Failure):  # a Failure means that the lock changed concurrently

@@ -61,9 +61,8 @@ class Grant(GrantBase, BlockingGrant):
 
         The callback may release, acquire and call ZooKeeper. It is not called for a grant that was released first.
         """
-        was_lost = (
-            self._holding.state is HoldingState.LOST
-        )  # a loss that preceded the release still triggers the callback
+        # A loss that preceded the release still triggers the callback.
+        was_lost = self._holding.state is HoldingState.LOST
         self._holding.add_loss_listener(lambda: self._start(callback) if was_lost or not self._is_released else None)
 
     def release(self) -> None:

@@ -74,9 +74,8 @@ class Grant(GrantBase):
         released first.
         """
         context = contextvars.copy_context()
-        was_lost = (
-            self._holding.state is HoldingState.LOST
-        )  # a loss that preceded the release still triggers the callback
+        # A loss that preceded the release still triggers the callback.
+        was_lost = self._holding.state is HoldingState.LOST
 
         def lost() -> None:
             if was_lost or not self._is_released:

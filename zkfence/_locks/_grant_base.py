@@ -25,8 +25,6 @@ _DIAGNOSIS_TIMEOUT: Final = 5.0  # seconds; limits how long a rejected claim is 
 
 
 class GrantBase(CommonGrant):
-    """Base class of blocking and asyncio grants on ZooKeeper."""
-
     __slots__ = ("_holding", "_is_released", "_lost", "_raises_if_lost")
 
     def __init__(self, holding: Holding, *, raises_if_lost: bool = False) -> None:
@@ -131,7 +129,6 @@ class GrantBase(CommonGrant):
         return self._holding.session.deadline_is_verified
 
     def _check_downgrade(self) -> None:
-        """Raise an error if the grant is invalid or cannot be downgraded."""
         self.check()
         if self.mode is Mode.READ or self.slot is not None:
             kind = "a reader's" if self.mode is Mode.READ else "a semaphore's"
@@ -170,10 +167,10 @@ class GrantBase(CommonGrant):
 
 
 def diagnose(holding: Holding, error: StaleToken) -> Refused:
-    """Return `TokenRegressed` if ``holding`` certainly still holds its lock after a rejected claim, else ``error``.
+    """Return `TokenRegressed` if the lock is confirmed to be held despite a rejected claim. Otherwise return ``error``.
 
     While a writer's node exists, no later contender is granted. This does not apply to readers, because a newer reader
-    may have raised the mark. Only interrupts propagate: if the check fails or times out, ``error`` is returned.
+    may have raised the mark. If the check fails or times out, ``error`` is returned. Only interrupts propagate.
     """
     session, attempt = holding.session, holding.granted.attempt
     if os.getpid() != session.pid or holding.state is not HoldingState.HELD:

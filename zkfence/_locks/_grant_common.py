@@ -15,8 +15,6 @@ _log: Final = get_logger()
 
 
 class CommonGrant:
-    """Base class of all grants."""
-
     __slots__ = ()
 
     def __reduce__(self) -> NoReturn:
@@ -37,7 +35,7 @@ class CommonGrant:
         raise NotImplementedError
 
     def _loss(self, error: BaseException | None) -> LockLost | None:
-        """Return the error for ``raise_if_lost``, given the block's exception. Call it before the release."""
+        """Return the `LockLost` to raise after a ``with`` block that ended with ``error``. Call before the release."""
         raise NotImplementedError
 
     def _release_later(self) -> None:
@@ -46,8 +44,6 @@ class CommonGrant:
 
 
 class BlockingGrant(CommonGrant):
-    """Base class of blocking grants."""
-
     __slots__ = ()
 
     _is_released: bool

@@ -103,7 +103,7 @@ class Leadership(LeadershipBase):
             granted.set()
 
     def _cancel_on_stop(self, granted: threading.Event) -> None:
-        """Cancel the acquisition after a stop request. Repeats, because the first call may precede ``acquire``."""
+        """Cancel the acquisition after a stop request. Keep cancelling, in case ``acquire`` has not started yet."""
         while not granted.wait(POLL_INTERVAL):
             if self._should_stop():
                 self._lock.cancel()

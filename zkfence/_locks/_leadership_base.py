@@ -14,7 +14,7 @@ from ._grant_base import GrantBase
 _log: Final = get_logger()
 _GRACE_SHARE: Final = 0.1  # fraction of the session timeout that a leader gets to finish its work
 
-POLL_INTERVAL: Final = 0.1  # seconds; no single event covers a stop, a loss and an approaching deadline
+POLL_INTERVAL: Final = 0.1  # seconds between checks for a stop request, a loss or an approaching deadline
 TERM_DELAY: Final = 1.0  # seconds; avoids a busy loop if the work fails immediately
 
 G = TypeVar("G", bound=GrantBase)
@@ -27,8 +27,6 @@ class Event(Protocol):
 
 
 class LeadershipBase:
-    """Base class that tracks stop requests for a leader election."""
-
     def __init__(self, until: Event | None) -> None:
         self._until = until
         self._is_stopped = False
@@ -42,17 +40,15 @@ class LeadershipBase:
 
 
 class TermBase(Generic[G]):
-    """Base class that determines when a leader's term must end."""
-
     def __init__(self, grant: G, should_stop: Callable[[], bool]) -> None:
         self.grant: Final = grant
         self._should_stop = should_stop
         grace = grant._holding.session.session_timeout * _GRACE_SHARE
-        self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling delay and early loss
+        self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling and an early loss warning
         self._is_ended = False
 
     def _has_ended(self) -> bool:
-        """Return whether the term has ended. This is final even if ZooKeeper recovers, as work may have stopped."""
+        """Return whether the term has ended. It never resumes, because the leader may already have stopped working."""
         self._is_ended = self._is_ended or self._should_stop() or self.grant.remaining() <= self._grace_period
         return self._is_ended
 
@@ -62,7 +58,7 @@ class TermBase(Generic[G]):
             case BaseExceptionGroup():  # raised by a TaskGroup
                 return all(map(self._is_loss, error.exceptions))
             case LockLost():
-                # Names repeat across namespaces, so the grant must be lost too.
+                # Another namespace may have a lock of the same name, so also check that this grant is lost.
                 lost = error.lock_name == self.grant.lock_name and not self.grant.remaining()
             case StaleToken(stamp=Stamp(holder=holder)):  # an error rebuilt by Celery has no stamp
                 lost = holder == self.grant.holder  # compare holders, because tokens are not unique across locks

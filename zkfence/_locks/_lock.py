@@ -89,7 +89,7 @@ class _Lock(LockBase):
         return self._query(find_holder)
 
     def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
-        """Acquire the lock within ``timeout``, counted from ``since`` if the lock is part of a set."""
+        """Acquire the lock within ``timeout``. A lock set passes its own start time as ``since``."""
         if timeout == 0:
             grant = self.try_acquire()
             if grant is None:
@@ -132,7 +132,7 @@ class _Lock(LockBase):
                     self._finish(procedure)
                 if granted is not None:
                     holding = self._hold(procedure, granted, owner, events)
-                    if driver.woken:  # a change arrived before the holding was registered
+                    if driver.woken:  # a watch or connection event arrived before the lock was registered
                         self._held.verify_soon(holding)
                     return Grant(holding, raises_if_lost=self._raises_if_lost)
             leave_now(session, procedure.attempts)
@@ -170,8 +170,8 @@ class _Lock(LockBase):
             raise
 
     def _pop_grant(self, owner: object, popped: list[Any]) -> None:
-        """Move the grant of the exiting ``with`` block to ``popped``. The block may exit in a different thread, as
-        in a fixture's teardown or a web server that resumes a generator in its thread pool.
+        """Move the grant of the exiting ``with`` block to ``popped``. The block may exit in a different thread, for
+        example in a fixture's teardown or when a web server resumes a generator in its thread pool.
         """
         with self._session.changing:
             entered = self._entered or {}

@@ -95,7 +95,7 @@ class _Lock(LockBase):
         return await run_steps(self._session, make_steps, self._layout, self.name)
 
     async def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
-        """Acquire the lock within ``timeout``, counted from ``since`` if the lock is part of a set."""
+        """Acquire the lock within ``timeout``. A lock set passes its own start time as ``since``."""
         if timeout == 0:
             grant = await self.try_acquire()
             if grant is None:
@@ -138,9 +138,9 @@ class _Lock(LockBase):
                     raise lookup.timed_out(timeout) from None
                 finally:
                     self._finish(procedure)
-                if granted is not None:  # no await until the return, so cancellation cannot leak the grant
+                if granted is not None:  # do not await below, or a cancellation could leak the grant
                     holding = self._hold(procedure, granted, owner, events)
-                    if driver.woken:  # a change arrived before the holding was registered
+                    if driver.woken:  # a watch or connection event arrived before the lock was registered
                         self._held.verify_soon(holding)
                     return Grant(holding, raises_if_lost=self._raises_if_lost)
             await leave_now(session, procedure.attempts)

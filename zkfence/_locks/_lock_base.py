@@ -44,7 +44,7 @@ from .._session._session import Session
 
 _log: Final = logging.getLogger("zkfence")
 _HOST: Final = socket.gethostname()
-# Lock name -> GUIDs of the enclosing `zkfence run` commands. Version 0.1 of that command exports only its own.
+# Maps lock names to the GUIDs of the enclosing `zkfence run` commands. Version 0.1 exports only the innermost one.
 _RUNNERS: Final = parse_qs(os.environ.get("ZKFENCE_RUN_HOLDERS", "")) or {
     os.environ.get("ZKFENCE_LOCK", "").partition("/")[2]: [os.environ.get("ZKFENCE_HOLDER", "")]
 }
@@ -65,7 +65,6 @@ def _identity(pid: int, info: str) -> bytes:
 
 
 def fresh_id() -> str:
-    """Return a random GUID as a hexadecimal string."""
     return os.urandom(16).hex()
 
 
@@ -117,7 +116,7 @@ class LockBase:
         self._entered: dict[object, list[object]] | None = None  # grants of open `with` blocks, by owner
         self.name: Final[str] = check_name(name, "lock")
         self._lock_path = self._layout.lock(name)
-        self._identity = _identity(os.getpid(), str(info or ""))  # callers also pass ids and paths
+        self._identity = _identity(os.getpid(), str(info or ""))  # `info` may be a non-string, such as an id or a path
         if len(self._contender("0" * 32)) > MAX_CONTENDER_BYTES:
             raise ValueError(f"info is too long: a contender's data is limited to {MAX_CONTENDER_BYTES} bytes")
         if session_timeout is not None:
@@ -131,7 +130,6 @@ class LockBase:
         return self._held.session
 
     def _check_client(self, client: KazooClient) -> None:
-        """Raise `TypeError` if ``client`` is not a kazoo client that this lock class supports."""
         if not isinstance(client, KazooClient):
             raise TypeError(
                 f"the first argument must be a KazooClient, for example from zkfence.connect(), got {client!r}"
@@ -148,7 +146,6 @@ class LockBase:
         return max(started_at + min(timeout, threading.TIMEOUT_MAX), self._session.earliest_timeout)
 
     def _contender(self, guid: str, flags: bytes = b"") -> bytes:
-        """Return the JSON data for a contender's node."""
         return b'{"v":%d,"guid":"%s","since":%.3f,%s%s}' % (FORMAT, guid.encode(), time.time(), flags, self._identity)
 
     def _may_write(self) -> bool:
@@ -181,11 +178,10 @@ class LockBase:
         )
 
     def _new_procedure(self, *, wait: bool) -> Acquirer:
-        """Create the protocol procedure for a new acquisition."""
         return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), wait=wait)
 
     def _events(self, procedure: Acquirer) -> LockEvents | None:
-        """Return an event emitter, or ``None`` to avoid its cost if there are no listeners and INFO logging is off."""
+        """Return an event emitter. To save time, return ``None`` if there are no listeners and INFO logging is off."""
         if _listeners.listeners or _log.isEnabledFor(logging.INFO):
             return LockEvents(self.name, procedure.attempts[0].guid)
         return None
@@ -197,12 +193,11 @@ class LockBase:
             warn_if_exposed(self._session.client, self._layout, explicit)
 
     def _reentrant_holding(self, owner: object, *, wait: bool) -> Holding | None:
-        """Return the owner's holding if reentrant. Raise `WouldDeadlock` if the owner would wait for itself."""
+        """Return the `Holding` that a reentrant acquisition reuses, if any. Raises `WouldDeadlock` on self-deadlock."""
         held = []
         for holding in self._held.by(owner, self._lock_path):
-            if (
-                holding.refresh_state() is HoldingState.LOST
-            ):  # the session may still be alive, so its node could block us
+            if holding.refresh_state() is HoldingState.LOST:
+                # The session may still be alive, so the old node could block this acquisition.
                 holding.drop()
                 leave_later(self._session, holding.attempts)
             else:
@@ -224,7 +219,6 @@ class LockBase:
         return "a read lock cannot be upgraded, so release it first, and read again under the write lock"
 
     def _would_deadlock(self, held: Sequence[Holding]) -> bool:
-        """Return whether the owner of ``held`` would deadlock by waiting for this lock."""
         return True
 
     def _hold(self, procedure: Acquirer, granted: Granted, owner: object, events: LockEvents | None) -> Holding:
@@ -232,7 +226,7 @@ class LockBase:
             events.granted(granted.token)
         if self._acl not in self._session.readable_acls:
             self._session.readable_acls = (self._acl, *self._session.readable_acls[:_RECENT_ACLS])
-        _, *others = procedure.attempts  # the first attempt has the token
+        _, *others = procedure.attempts  # the first attempt is the one that carries the token
         holding = Holding(self._held, owner, self._lock_path, granted, tuple(others), events, self._acl)
         self._held.add(holding)
         return holding
@@ -254,8 +248,6 @@ class LockBase:
 
 
 class SimpleLockBase(LockBase):
-    """Base class of exclusive, read and write locks."""
-
     __slots__ = ()
 
     _lock_kind: ClassVar[Kind]
@@ -307,8 +299,6 @@ class SimpleLockBase(LockBase):
 
 
 class SemaphoreBase(LockBase):
-    """Base class of semaphores."""
-
     @_explains_unknown_arguments
     def __init__(
         self,
@@ -368,7 +358,6 @@ class SemaphoreBase(LockBase):
 
 
 def is_green(handler: IHandler) -> bool:
-    """Return whether the handler uses greenlets instead of threads."""
     name = getattr(handler, "name", "")
     return "gevent" in name or "eventlet" in name
 

@@ -83,10 +83,10 @@ class FencedLocks(LockSetBase[FencedLock]):
                     grants[lock.name] = lock._acquire_within(timeout, since)
                 if all(grant.remaining() for grant in grants.values()):
                     return Grants((name, grants[name]) for name in self._names)
-                grants.release()  # a lock was lost while waiting for another; reacquire all in order
+                grants.release()  # one lock was lost while waiting for another, so start over
             except BaseException as error:
                 if isinstance(error, LockTimeout) and not isinstance(error, NoAnswer):
-                    grants.release()  # wait, so that a retry is not blocked by the caller's own nodes
+                    grants.release()  # release synchronously, so that these nodes do not block a retry
                 grants._release_later()
                 raise
 

@@ -83,10 +83,10 @@ class FencedLocks(LockSetBase[FencedLock]):
                     grants[lock.name] = await lock._acquire_within(timeout, since)
                 if all(grant.remaining() for grant in grants.values()):
                     return Grants((name, grants[name]) for name in self._names)
-                await grants.release()  # a lock was lost while waiting for another; reacquire all in order
+                await grants.release()  # one lock was lost while waiting for another, so start over
             except BaseException as error:
                 if isinstance(error, LockTimeout) and not isinstance(error, NoAnswer):
-                    await grants.release()  # wait, so that a retry is not blocked by the caller's own nodes
+                    await grants.release()  # await the release, so that these nodes do not block a retry
                 grants._release_later()
                 raise
 

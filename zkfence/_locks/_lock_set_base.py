@@ -30,8 +30,6 @@ class Options(TypedDict, total=False):
 
 
 class GrantsBase(dict[str, G]):
-    """A dict of grants, keyed by lock name."""
-
     def check(self) -> None:
         """Call `Grant.check` on every grant."""
         for grant in self.values():
@@ -42,7 +40,7 @@ class GrantsBase(dict[str, G]):
             grant._release_later()
 
     def _loss(self, error: BaseException | None) -> BaseException | None:
-        """Return the first error that ``raise_if_lost`` requires at the end of a ``with`` block, if any."""
+        """Return the first `LockLost` to raise at the end of a ``with`` block, if ``raise_if_lost`` is set."""
         return next(filter(None, [grant._loss(error) for grant in self.values()]), None)
 
 

@@ -24,7 +24,7 @@ from .._logging import get_logger
 
 def check_acl(acl: Sequence[ACL] | None) -> None:
     """Raise `TypeError` or `ValueError` unless ``acl`` is ``None`` or a non-empty list of ACLs. A malformed ACL
-    permanently breaks a plain kazoo client, and an empty one would select the world-writable default.
+    permanently breaks a plain kazoo client, and an empty list would select the world-writable default.
     """
     if acl is None:
         return
@@ -94,8 +94,8 @@ def _parent(path: str) -> str:
     return path.rpartition("/")[0] or "/"
 
 
-# A separate logger lets users silence this one warning. The `warnings` module is unsuitable: this warning is for
-# operators, is emitted once per namespace, and comes from a background thread, where an "error" filter is useless.
+# A separate logger lets users silence this warning. The `warnings` module is not used, because the message is for
+# operators and comes from a background thread, where an "error" filter would be useless.
 _log: Final = get_logger("zkfence.exposure")
 
 _MODIFY_PERMISSIONS: Final = {
@@ -112,8 +112,8 @@ _checked_lock: Final = threading.Lock()
 def warn_if_exposed(client: KazooClient, layout: Layout, acl: Sequence[ACL] | None) -> None:
     """Log a warning if the namespace is world-writable, once per client and namespace.
 
-    The check runs in the background and never blocks or raises ZooKeeper errors. If all servers are on loopback, as in
-    tests and tutorials, it logs at INFO. It is skipped if ``acl`` itself is world-writable, which shows intent.
+    The check runs in the background and never blocks or raises ZooKeeper errors. It logs at INFO if all servers are on
+    loopback, as in tests and tutorials. It is skipped if the caller explicitly passed a world-writable ``acl``.
     """
     if open_permissions(acl or ()):
         return

@@ -24,7 +24,6 @@ class JobQueue:
         self._is_running = False
 
     def submit(self, job: Callable[[], None], *, first: bool = False) -> None:
-        """Queue ``job`` to run in the background, at the front of the queue if ``first`` is true."""
         if first:
             self._queue.appendleft(job)
         else:
@@ -40,7 +39,7 @@ class JobQueue:
                     return
                 is_starting = self._is_running = True
             self._client.handler.spawn(self._run)  # outside the lock: eventlet runs a new greenlet immediately
-        except BaseException:  # no thread available, or Ctrl-C; the next job or heartbeat retries
+        except BaseException:  # no thread is available, or Ctrl-C; the next job or heartbeat tries again
             if is_starting:
                 self._is_running = False
             raise

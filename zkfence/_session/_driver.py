@@ -54,7 +54,6 @@ class WaitLimiter(Protocol):
 
 
 def backoff_delay(attempt: int) -> float:
-    """Return a random delay in seconds for a `Backoff` step."""
     return random.uniform(0, min(_JITTER * 2 ** min(attempt, 10), _MAX_JITTER))  # noqa: S311  # not for security
 
 
@@ -68,8 +67,8 @@ def seconds_until(deadline: float | None, now: float) -> float | None:
 
 
 def connection_lost(session: Session, batch: Batch) -> Replies:
-    """Return `ConnectionLost` results for a batch that was not sent because the client was disconnected. kazoo would
-    queue it until the next connection, and its queue blocks at about 270 requests.
+    """Fail a batch with `ConnectionLost` without sending it. While disconnected, kazoo would queue the requests, and
+    its queue blocks at about 270.
     """
     return Replies(session.now(), (ConnectionLost(),) * len(batch.operations))
 
@@ -101,7 +100,6 @@ def send(
 
 
 def is_throttled(replies: Replies) -> bool:
-    """Return whether the server throttled any request of the batch."""
     return Throttled in map(type, replies.results)
 
 
@@ -115,17 +113,17 @@ def extend_lease(session: Session, session_id: int | None, batch: Batch, replies
 
 
 _log: Final = get_logger()
-# Wait limit for responses after a connection change: kazoo can drop a request queued just as the session expires.
-RESPONSE_GRACE_PERIOD: Final = 1.0  # seconds
+# Seconds to wait for responses after a connection change. kazoo can drop a request queued just as the session expires.
+RESPONSE_GRACE_PERIOD: Final = 1.0
 _SIGNAL_POLL_INTERVAL: Final = 0.5  # seconds
 _LEAVE_BATCH: Final = 100
-_REJECTION_RETRY_DELAY: Final = 5.0  # seconds between attempts to delete a node after ZooKeeper rejected it
+_REJECTION_RETRY_DELAY: Final = 5.0  # seconds before retrying a deletion that ZooKeeper rejected
 
 T = TypeVar("T")
 
 
 class Driver:
-    """Blocking runner of protocol steps for one caller. It receives watch events until its ``with`` block exits."""
+    """Runs protocol steps for one caller, blocking its thread. Receives watch events until its ``with`` block exits."""
 
     def __init__(
         self,
@@ -146,7 +144,7 @@ class Driver:
         self._woken = AutoResetEvent(session.client.handler)  # set on any response, event or cancellation
         self._fired: deque[str | Departure] = deque()
         self._watched: set[str] = set()  # subscribed paths; "" stands for connection changes
-        self._connection = session.connection  # detects connection changes before they are subscribed to
+        self._connection = session.connection  # used to detect a connection change before the subscription
         self._throttled = 0  # consecutive throttled batches
 
     def __enter__(self) -> Self:
@@ -167,7 +165,7 @@ class Driver:
         self._woken.set()
 
     def cancel(self, error: Exception) -> None:
-        """Make `run` raise ``error``, unless it completes first. Lock-free, so safe in any thread or signal handler."""
+        """Make `run` raise ``error`` unless it finishes first. Safe to call from any thread or signal handler."""
         self._cancelled_with = error
         self._woken.set()
 
@@ -230,7 +228,6 @@ class Driver:
         return replies
 
     def _await(self, responses: BatchResponse, connection: int) -> None:
-        """Wait for the responses to a batch that was sent on ``connection``."""
         is_cut_off = False
         while not responses.complete:
             if not self._woken.wait(cap_timeout(self._remaining(), RESPONSE_GRACE_PERIOD)):
@@ -245,7 +242,7 @@ class Driver:
 
     def _subscribe(self, path: str) -> None:
         """Subscribe to changes of a node, or of the connection if ``path`` is empty."""
-        self._watched.add(path)  # first, so that `__exit__` unsubscribes even after an interrupt
+        self._watched.add(path)  # record the path first, so that `__exit__` unsubscribes even after an interrupt
         self._session.subscribe(path, self)
 
     def _subscribe_connection(self) -> None:
@@ -271,7 +268,7 @@ class Driver:
         """
         is_main_thread = threading.current_thread() is threading.main_thread()
         while not self._woken.wait(cap_timeout(timeout(), _SIGNAL_POLL_INTERVAL) if is_main_thread else timeout()):
-            pass  # the loop condition rechecks the deadline
+            pass  # `timeout()` raises once the deadline has passed
 
     def _queue_timeout(self) -> float | None:
         """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
@@ -310,7 +307,7 @@ def leave_later(session: Session, attempts: Sequence[Attempt]) -> None:
 
 
 def _leave_batch(session: Session) -> None:
-    """Delete the nodes of the next batch of queued attempts. An earlier job may already have drained the queue."""
+    """Delete the nodes of the next batch in ``pending_removals``, unless an earlier job has emptied the queue."""
     attempts: list[Attempt] = []
     while session.pending_removals and len(attempts) < _LEAVE_BATCH:
         attempts.append(session.pending_removals.popleft())

@@ -62,7 +62,7 @@ class AutoResetEvent:
         """Wake the current or next waiter without blocking. Return false if the event loop is closed."""
         try:
             self._loop.call_soon_threadsafe(self._wake)
-        except RuntimeError:  # the loop is closed
+        except RuntimeError:
             return False
         return True
 
@@ -97,15 +97,13 @@ def _resolve(waiter: asyncio.Future[None]) -> None:
 
 
 _SMALL_BATCH: Final = 3  # maximum number of requests in a batch that follows `WaitConnected`
-_MAX_BACKLOG: Final = 240  # unread requests from all users of the client; more could block the event loop
+_MAX_BACKLOG: Final = 240  # limit on the client's unread requests; more could block the event loop
 _BACKLOG_POLL_INTERVAL: Final = 0.005  # seconds
 
 T = TypeVar("T")
 
 
 class _Sent(NamedTuple):
-    """A batch in flight."""
-
     batch: Batch
     responses: BatchResponse
     sent_at: float
@@ -113,7 +111,7 @@ class _Sent(NamedTuple):
 
 
 class Driver:
-    """Asyncio runner of protocol steps for one task. It receives watch events until its ``with`` block exits."""
+    """Runs protocol steps for one asyncio task. Receives watch events until its ``with`` block exits."""
 
     def __init__(
         self,
@@ -125,8 +123,8 @@ class Driver:
         leave: Callable[[], object] = lambda: None,
         lock: str = "",
     ) -> None:
-        """Create a driver. ``deadline`` is a time on the session's clock, or ``None`` to wait indefinitely. After
-        `abandon`, ``leave`` deletes any created nodes in the background. ``lock`` selects the `RequestLimit` queue.
+        """Create a driver. ``deadline`` is a time on the session's clock, or ``None`` to wait indefinitely.
+        ``leave`` is called after `abandon` to delete any created nodes. ``lock`` selects the `RequestLimit` queue.
         """
         loop = asyncio.get_running_loop()
         self._session = session
@@ -210,8 +208,6 @@ class Driver:
                 self._remaining()
         return None
 
-    # --- sending ------------------------------------------------------------------------------------------------
-
     async def _send(self, batch: Batch) -> Replies:
         session = self._session
         for operation in batch.operations:
@@ -235,7 +231,7 @@ class Driver:
             sent_at, session_id, connection = session.now(), session.session_id, session.connection
             responses = send(session, batch, self._acl, partial(self._on_response, self._reservation))
             self._sent = sent = _Sent(batch, responses, sent_at, session_id)
-            self._reservation = None  # released when the responses arrive, even if the task is cancelled
+            self._reservation = None  # `_on_response` releases it, even if the task is cancelled
         finally:
             self._release_reservation()
         await self._await(responses, connection)
@@ -245,7 +241,6 @@ class Driver:
         return replies
 
     async def _await(self, responses: BatchResponse, connection: int) -> None:
-        """Wait for the responses to a batch that was sent on ``connection``."""
         while not responses.complete:
             if self._session.connection == connection:
                 await self._wait_for(self._responded)
@@ -267,7 +262,7 @@ class Driver:
             self._notify(self._responded)
 
     def _finish(self) -> None:
-        """Pass the last batch's result to the steps, close them and clean up. Runs as a serialized background job."""
+        """Pass the last batch's result to the steps, close them and clean up. Runs on the session's job queue."""
         steps, self._steps = self._steps, None
         sent, self._sent = self._sent, None
         if steps is not None:
@@ -303,13 +298,10 @@ class Driver:
             await self._wait_for(self._responded)
         return True
 
-    # --- waiting ------------------------------------------------------------------------------------------------
-
     async def _wait_for(self, event: AutoResetEvent, timeout: Callable[[], float | None] | None = None) -> None:
-        """Wait until ``event`` is set. Raises `DeadlinePassed`."""
         timeout = timeout or self._remaining
         while not await event.wait(timeout()):
-            pass  # the loop condition rechecks the deadline
+            pass  # `timeout()` raises once the deadline has passed
 
     def _queue_timeout(self) -> float | None:
         """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
@@ -317,7 +309,6 @@ class Driver:
         return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.max_wait(remaining)
 
     def _remaining(self) -> float | None:
-        """Return the seconds until the deadline. Raises `DeadlinePassed`."""
         return seconds_until(self._deadline, self._session.now())
 
     def _notify(self, event: AutoResetEvent) -> None:

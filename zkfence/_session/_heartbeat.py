@@ -21,11 +21,11 @@ _log: Final = get_logger()
 # The cheapest quorum write is a check-only transaction. Even a rejection comes from the leader and renews the lease.
 _BEAT: Final = (Multi((Check("/"),)),)
 _READ: Final = (Exists("/"),)
-_STALL_SHARE: Final = 1 / 5  # of the session timeout; shorter stalls do not explain a loss
-_WAKEUPS_PER_TIMEOUT: Final = 6  # minimum number of wakeups per session timeout
-_RETRIES_PER_TIMEOUT: Final = 30  # maximum number of heartbeats per session timeout when the server throttles them
-_FAILOVER_SHARE: Final = 1 / 4  # of the session timeout; reserved for renewing the lease on another server
-_FAILOVER_SERVERS: Final = 3  # servers that can be tried within that time
+_STALL_SHARE: Final = 1 / 5  # fraction of the session timeout; shorter stalls are not reported as causing a loss
+_WAKEUPS_PER_TIMEOUT: Final = 6  # the thread wakes up at least this often
+_RETRIES_PER_TIMEOUT: Final = 30  # limits the heartbeat rate while the server is throttling requests
+_FAILOVER_SHARE: Final = 1 / 4  # fraction of the session timeout reserved for switching to another server
+_FAILOVER_SERVERS: Final = 3  # the number of servers to try during a failover
 _MIN_SLEEP: Final = 0.001  # minimum seconds between checks of an imminent deadline
 
 
@@ -59,8 +59,8 @@ class HeartbeatSession(Protocol):
 class Heartbeat:
     """A thread or greenlet that renews the lease while any lock is held or awaited.
 
-    Otherwise it idles, and exits after one session timeout. If the session `needs_reads`, it sends reads while idle and
-    exits only when the client is closed.
+    When no lock is in use, it idles and exits after one session timeout. If ``session.needs_reads`` is true, it instead
+    sends reads while idle, and exits only when the client is closed.
     """
 
     def __init__(self, session: HeartbeatSession) -> None:
@@ -72,7 +72,7 @@ class Heartbeat:
         self._next_watch_at = 0.0
         self._not_before = 0.0  # delays the first heartbeat, because the caller is about to write anyway
         self._in_flight: tuple[int, float, BatchResponse] | None = None  # connection number, send time, response
-        self._expected_at = float("inf")  # latest expected wakeup, unless the process stalls
+        self._expected_at = float("inf")  # a wakeup after this time indicates that the process stalled
         self._stalls: tuple[tuple[float, float], ...] = ()  # end time and duration of each recent stall
 
     def start(self) -> None:
@@ -101,17 +101,16 @@ class Heartbeat:
             self._wakeup.set()
 
     def connection_changed(self) -> None:
-        """Wake the heartbeat to recheck the session. Does not block."""
         self._wakeup.set()
 
     def stalled(self) -> float:
-        """Return the seconds of recent process stalls, including one not yet recorded, or 0 if they are negligible."""
+        """Return the total seconds of recent process stalls, including an ongoing one, or 0 if they are negligible."""
         seconds = sum(length for _, length in self._recent_stalls(self._session.now()))
         return seconds if seconds >= self._session.session_timeout * _STALL_SHARE else 0.0
 
     def _recent_stalls(self, now: float) -> tuple[tuple[float, float], ...]:
         timeout = self._session.session_timeout
-        expected_at = self._expected_at  # read before `_stalls`, which the heartbeat updates first
+        expected_at = self._expected_at  # read this first, because the heartbeat updates it after `_stalls`
         recent = tuple(stall for stall in self._stalls if now - stall[0] < timeout)
         late = now - max(expected_at, recent[-1][0]) if recent else now - expected_at
         return (*recent, (now, late)) if late > timeout / _RETRIES_PER_TIMEOUT else recent
@@ -196,7 +195,7 @@ class Heartbeat:
         return True
 
     def _fail_over(self) -> None:
-        """Switch servers if the last heartbeat got no response, while another server can still renew the lease."""
+        """Switch servers if a heartbeat gets no response, while there is still time to renew the lease elsewhere."""
         session = self._session
         if self._in_flight is None or not session.held_locks.any or not isinstance(session.client, Client):
             return
@@ -208,13 +207,12 @@ class Heartbeat:
             session.client.leave_server()
 
     def _check_lease(self) -> None:
-        """Notify holders if the lease is about to expire."""
         session = self._session
         if session.until_warning() <= 0:
             session.held_locks.lease_expired(lambda: session.until_warning() <= 0)
 
     def _watch(self, now: float) -> None:
-        """Set watches on the nodes of locks held for longer than a short delay. Most locks are released earlier."""
+        """Watch the nodes of locks that have been held for `WATCH_DELAY`. Most locks are released before that."""
         if self._is_watching and now >= self._next_watch_at:
             self._next_watch_at = now + WATCH_DELAY
             self._is_watching = False  # clear first, so that a concurrent grant can set it again
@@ -226,7 +224,6 @@ class Heartbeat:
                     self._is_watching = True
 
     def _sleep_time(self, used_at: float) -> float:
-        """Return the seconds until the next wakeup."""
         delay = self._time_to_next_check(used_at)
         return min(delay, WATCH_DELAY) if self._is_watching else delay
 

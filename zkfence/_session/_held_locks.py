@@ -22,18 +22,18 @@ from ._orphaned_nodes import remove_orphaned_nodes
 from ._session import Session
 
 _log: Final = get_logger()
-_POLLS_PER_TIMEOUT: Final = 6  # maximum number of polls per session timeout
+_POLLS_PER_TIMEOUT: Final = 6
 
 
 class HeldLocks(HeldLocksBase):
-    """The locks held on one session, indexed by node path and owner. Notifies each holding when it is lost."""
+    """The locks held on one session, indexed by node path and owner. Detects and reports their loss."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self._by_path: dict[str, Holding] = {}
         self._by_owner: dict[object, dict[str, tuple[Holding, ...]]] = {}  # tuples use less memory than lists
         self._unwatched: list[Holding] = []  # granted since the last call of `watch`
-        self._unwatched_before: list[Holding] = []  # granted in the interval before that
+        self._unwatched_before: list[Holding] = []  # granted between the last two calls of `watch`
         self._poll_at = 0.0
         self._probed: int | None = None  # connection number of the pending probe, if any
 
@@ -56,7 +56,7 @@ class HeldLocks(HeldLocksBase):
             return list(dict.fromkeys(self._by_path.values()))
 
     def by(self, owner: object, lock_path: str) -> Sequence[Holding]:
-        """Return the owner's holdings of one lock, including unreleased ones whose lease has expired."""
+        """Return the owner's `Holding` objects for one lock, including unreleased ones whose lease has expired."""
         with self.session.lock:
             return self._by_owner.get(owner, {}).get(lock_path, ())
 
@@ -69,7 +69,7 @@ class HeldLocks(HeldLocksBase):
         return {(attempt.lock_path, attempt.guid) for holding in held for attempt in holding.attempts}
 
     def add(self, holding: Holding) -> None:
-        """Register a holding. It is marked as lost immediately if its session or lease has already expired."""
+        """Register a held lock. It is marked as lost immediately if its session or lease has already expired."""
         session, attempts = self.session, holding.attempts
         with session.lock:
             alive = all(attempt.session_id == session.session_id for attempt in attempts)
@@ -93,7 +93,7 @@ class HeldLocks(HeldLocksBase):
                 session.watch_soon()
 
     def drop(self, holding: Holding) -> None:
-        """Unregister a holding whose nodes are deleted or about to be deleted."""
+        """Unregister a lock whose nodes are deleted or about to be deleted."""
         self.stop_watching(holding)
         with self.session.lock:
             by_lock = self._by_owner.get(holding.owner, {})
@@ -108,13 +108,13 @@ class HeldLocks(HeldLocksBase):
                         del self._by_owner[holding.owner]
 
     def stop_watching(self, holding: Holding) -> None:
-        """Stop loss detection for a holding, but keep it in the owner index because its nodes may still exist."""
+        """Stop loss detection for a lock, but keep it in the owner index because its nodes may still exist."""
         with self.session.lock:
             for path in [path for path in holding.paths if self._by_path.get(path) is holding]:
                 del self._by_path[path]
 
     def disown(self, attempts: Sequence[Attempt]) -> None:
-        """Discard the holding of an acquisition that was interrupted before it could return its grant."""
+        """Unregister the lock of an acquisition that was interrupted before it could return its grant."""
         for attempt in attempts:
             holding = self._by_path.get(attempt.path)
             if holding is not None:
@@ -161,8 +161,8 @@ class HeldLocks(HeldLocksBase):
     # --- node verification ------------------------------------------------------------------------------------------
 
     def poll_if_watches_stall(self) -> None:
-        """Poll the held nodes if a probe shows that watch delivery is blocked. A plain KazooClient runs all watchers
-        on one thread, so a user's blocking watcher would hide the deletion of a held node indefinitely.
+        """Poll the held nodes if watch delivery is blocked. A plain KazooClient runs all watchers on one thread, so
+        a user's blocking watcher could hide the deletion of a held node indefinitely.
         """
         session = self.session
         if isinstance(session.client, Client) or not self.any or not session.ready or session.now() < self._poll_at:
@@ -178,7 +178,7 @@ class HeldLocks(HeldLocksBase):
         self._probed = None
 
     def verify_soon(self, holding: Holding) -> None:
-        """Check in the background that the holding's nodes still exist."""
+        """Check in the background that the lock's nodes still exist."""
         self.session.run_in_background(partial(self._verify, [holding]))
 
     def _verify_first(self, holdings: Sequence[Holding]) -> None:
@@ -186,7 +186,7 @@ class HeldLocks(HeldLocksBase):
         self.session.run_in_background(partial(self._verify, holdings), first=True)
 
     def _verify(self, holdings: Sequence[Holding]) -> None:
-        """Check that the holdings' nodes still exist, and renew their watches."""
+        """Check that the locks' nodes still exist, and renew their watches."""
         nodes = [(holding, attempt.path, attempt.czxid) for holding in holdings for attempt in holding.attempts]
         for start in range(0, len(nodes), BATCH):
             batch = [node for node in nodes[start : start + BATCH] if node[1]]
@@ -204,7 +204,7 @@ class HeldLocks(HeldLocksBase):
                     self._lose(holding, path)
 
     def _lose(self, holding: Holding, path: str) -> None:
-        """Mark a holding as lost after one of its nodes was deleted, and delete its remaining nodes."""
+        """Mark a lock as lost after one of its nodes was deleted, and delete its remaining nodes."""
         self.drop(holding)
         lose([holding], lambda each: each.node_deleted(path))
         leave_later(self.session, holding.attempts)

@@ -18,7 +18,6 @@ class HeldLocksBase:
         return False
 
     def has(self, path: str) -> bool:
-        """Return whether the node at ``path`` is held."""
         return False
 
     def contenders(self) -> set[ContenderKey]:
@@ -35,10 +34,10 @@ class HeldLocksBase:
         """Restore the watches on held nodes after a reconnect."""
 
     def lease_expired(self, is_expired: Callable[[], bool]) -> None:
-        """Mark all locks as lost if ``is_expired()`` still holds after listing them, which spares newer grants."""
+        """Mark all locks as lost. ``is_expired`` is rechecked after listing them, to avoid losing new grants."""
 
     def watch(self) -> bool:
-        """Watch the nodes held since the previous call, and return whether newer unwatched nodes remain."""
+        """Watch the nodes that were already held at the previous call. Return whether newer nodes remain unwatched."""
         return False
 
     def poll_if_watches_stall(self) -> None:

@@ -1,7 +1,4 @@
-"""Publication of grant times for `Contender.held_since`.
-
-The time is written to ZooKeeper only after a delay, so short holds cost no extra request.
-"""
+"""Storing grant times for `Contender.held_since`. The write is delayed, so briefly held locks need no extra request."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ _RESPONSE_TIMEOUT: Final = 0.9  # seconds; the connection to a hung server takes
 
 
 class _HolderQuery:
-    """One holder query, shared by all waiters that are about to time out, because each query lists the whole queue."""
+    """A holder query. Waiters that are about to time out share one, because each query lists the whole queue."""
 
     _pending: Final[dict[tuple[Session, str], _HolderQuery]] = {}
 
@@ -49,7 +49,6 @@ class _HolderQuery:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether ZooKeeper failed to respond in time."""
         return self.is_expired and not self._has_response
 
     def _run(self, key: tuple[Session, str]) -> None:
@@ -67,7 +66,7 @@ class _HolderQuery:
 
 
 class HolderLookup:
-    """The holder lookup of one acquisition with a timeout, blocking or asyncio."""
+    """Looks up the lock's holder shortly before a blocking or asyncio acquisition times out."""
 
     def __init__(self, session: Session, layout: Layout, lock_name: str, since: float | None = None) -> None:
         """Create a lookup. ``since`` is the acquisition's start time on the session's clock, and defaults to now."""
@@ -88,7 +87,7 @@ class HolderLookup:
     def timed_out(self, timeout: float) -> LockTimeout:
         """Return the error to raise at the deadline: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive."""
         session, query = self._session, self._query
-        if query is None:  # never queued: ZooKeeper did not respond, or many other requests were ahead
+        if query is None:  # the wait never started, because ZooKeeper was unresponsive or the client was busy
             has_response, holder = session.last_write_at >= self.started_at, None
         else:
             has_response, holder = not query.is_overdue, query.holder

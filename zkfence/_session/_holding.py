@@ -36,7 +36,7 @@ class HoldingState(Enum):
 
 
 class Registry(Protocol):
-    """The registry of a session's holdings. Implemented by `HeldLocks`."""
+    """The registry of a session's held locks. Implemented by `HeldLocks`."""
 
     session: Session
 
@@ -49,7 +49,7 @@ class Registry(Protocol):
 class Holding:
     """The nodes, token and locally known state of one successful acquisition.
 
-    A process may have many thousands of holdings, so optional attributes are created lazily.
+    A process may hold many thousands of locks, so optional attributes are created lazily.
     """
 
     __slots__ = (
@@ -79,7 +79,7 @@ class Holding:
         events: LockEvents | None = None,
         acl: AclSource = None,
     ) -> None:
-        """Create a holding. ``others`` are additional nodes, which are deleted after the node that has the token."""
+        """``others`` lists any additional nodes, which are released after the node that carries the token."""
         self._held = held
         self._handle: int | None = None
         self._handles: set[int] | None = None  # additional handles of a reentrant lock
@@ -127,11 +127,11 @@ class Holding:
     def refresh_state(self) -> HoldingState:
         """Return the current state, first marking the lock as lost if the lease has expired."""
         if self.state is HoldingState.HELD and self.session.remaining() <= 0:
-            lose([self], Holding.lease_expired)  # after a pause, this can run before the heartbeat does
+            lose([self], Holding.lease_expired)  # after a process pause, the heartbeat may not have noticed yet
         return self.state
 
     def check(self) -> None:
-        """Raise `LockLost`, `GrantReleased` or `ForkedError` if the holding is known to be invalid."""
+        """Raise `LockLost`, `GrantReleased` or `ForkedError` if the lock is known to be no longer held."""
         if os.getpid() != self.session.pid:
             raise ForkedError(self.lock_name)
         self.refresh_state()
@@ -147,7 +147,7 @@ class Holding:
         return max(0.0, self.session.remaining())
 
     def add_loss_listener(self, listener: Callable[[], object]) -> None:
-        """Call ``listener`` once, in any thread, on loss or immediately if already lost. It must not block."""
+        """Call ``listener`` once when the lock is lost, or now if it is. It runs in any thread and must not block."""
         with self.session.changing:
             if self.state is HoldingState.HELD:
                 if self._listeners is None:
@@ -214,11 +214,10 @@ class Holding:
             _log.exception("could not notify a listener that lock %r is lost", self.lock_name)
 
     def drop(self) -> None:
-        """Unregister this holding, whose nodes are deleted or about to be deleted."""
         self._held.drop(self)
 
     def disown(self) -> None:
-        """Mark as released a holding whose grant was never returned to the caller."""
+        """Mark the lock as released, because its grant was never returned to the caller."""
         with self.session.changing:
             self.state = HoldingState.RELEASED
         self.drop()
@@ -226,7 +225,7 @@ class Holding:
     # --- handles ------------------------------------------------------------------------------------------------
 
     def add_handle(self, handle: object) -> bool:
-        """Add a handle if the lock is still held, and return whether it is."""
+        """Register a grant object. Return false if the lock is no longer held."""
         with self.session.changing:
             if self.state is not HoldingState.HELD:
                 return False
@@ -237,7 +236,7 @@ class Holding:
             return True
 
     def remove_handle(self, handle: object) -> bool:
-        """Remove a handle and return whether none remain, in which case the caller must delete the nodes.
+        """Unregister a grant object. Return true if it was the last one, so that the caller must delete the nodes.
 
         Idempotent, even if an earlier call was interrupted at any line.
         """
@@ -259,7 +258,7 @@ class Holding:
 
     @property
     def is_shared(self) -> bool:
-        """Whether more than one grant refers to this holding."""
+        """Whether more than one grant refers to this lock."""
         return (self._handle is not None) + len(self._handles or ()) > 1
 
     def suspend(self) -> None:
@@ -272,7 +271,7 @@ class Holding:
         self.check()
 
     def resume(self, *, is_certain: bool) -> None:
-        """Resume loss detection after a downgrade. Verify the new node unless ``is_certain`` that it still exists."""
+        """Resume loss detection after a downgrade. If ``is_certain`` is false, verify that the new node exists."""
         self._held.add(self)
         if not is_certain:
             self._held.verify_soon(self)
@@ -299,6 +298,6 @@ class Holding:
 
 
 def lose(holdings: Iterable[Holding], cause: Callable[[Holding], bool]) -> None:
-    """Notify all holders before reporting any loss: thousands of log records would use up the deadline's margin."""
+    """Apply ``cause`` to all locks before logging any loss, so that logging does not delay notifying the holders."""
     for holding in [holding for holding in holdings if cause(holding)]:
         holding.report_loss()

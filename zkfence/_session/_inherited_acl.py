@@ -54,8 +54,8 @@ def permissions_of(identity: Id, acl: Sequence[ACL]) -> int:
 def inheritable(namespace: Sequence[ACL], epoch: Sequence[ACL]) -> list[ACL]:
     """Return the ACL for new nodes, given the ACLs of the namespace node and of ``/epoch``.
 
-    In a hardened namespace workers can only read the namespace node, and a plain copy would make new locks unusable.
-    Identities that may issue epochs create locks, so they get a worker's permissions. The fully open default is
+    In a hardened namespace, workers can only read the namespace node, so a plain copy would make new locks unusable.
+    Identities that can write ``/epoch`` therefore get a worker's permissions. A world-writable default on ``/epoch`` is
     ignored, because earlier versions set it unintentionally.
     """
     acl = list(namespace)
@@ -79,8 +79,8 @@ class _Copy(NamedTuple):
 class InheritedAcl:
     """One client's cached copy of one namespace's ACL.
 
-    The protocol reads ``/epoch`` before it creates a persistent node, and before the first contender on a
-    connection. `track` adds the ACL reads to that batch, so they need no round trip, and a warm acquire sends nothing.
+    The protocol reads ``/epoch`` before it creates a persistent node or a connection's first contender. `track` adds
+    the ACL reads to that batch, so they cost no extra round trip, and none are sent for a cached lock.
     """
 
     def __init__(self, client: KazooClient, layout: Layout) -> None:
@@ -93,14 +93,13 @@ class InheritedAcl:
         self.is_loaded = False
 
     def entries(self, *, ephemeral: bool) -> Sequence[ACL]:
-        """Return the ACL for a new node."""
         entries, hidden = self._copy
-        if ephemeral and hidden:  # users with hidden entries must be able to read a contender to queue behind it
+        if ephemeral and hidden:  # users whose entries could not be copied need READ to queue behind this node
             return [*entries, *READ_ACL_UNSAFE]
         return entries
 
     def track(self, steps: Steps[T]) -> Steps[T]:
-        """Run ``steps`` and refresh the copy whenever they read ``/epoch``, unless a transaction starts the batch."""
+        """Run ``steps``, refreshing the ACL with each batch that reads ``/epoch`` and does not start with a `Multi`."""
         response: Any = None
         try:
             while True:
@@ -119,7 +118,7 @@ class InheritedAcl:
             steps.close()
 
     def _refresh(self, batch: Batch) -> Steps[Replies]:
-        # Read the ACLs last, so that they include a newly created namespace if the steps' own reads do.
+        # Read the ACLs last, so that they cover a newly created namespace that the earlier reads found.
         replies: Replies = yield Batch((*batch.operations, *self._reads))
         results, acls = replies.results[:-2], replies.results[-2:]
         try:
@@ -137,7 +136,7 @@ class InheritedAcl:
         return Replies(replies.sent_at, results)
 
     def _reproduce(self, acl: Sequence[ACL]) -> _Copy:
-        """Copy an ACL without its masked digests, which match no password. Only the client's own can be restored."""
+        """Copy an ACL. Masked digests match no password, so restore the client's own and list the rest as hidden."""
         own = Counter(_user(secret) for scheme, secret in list(self._client.auth_data) if scheme == "digest")
         entries, hidden = [], []
         for entry in acl:
@@ -151,7 +150,7 @@ class InheritedAcl:
         return _Copy(entries, hidden)
 
     def _check_hidden(self) -> None:
-        """Reject a persistent node that would lock other workers out. Warn if it excludes administrators or readers."""
+        """Raise `AccessDenied` if new nodes would lock other workers out. If only other users are affected, warn."""
         entries, hidden = self._copy
         problem = (
             f"new nodes cannot inherit the entries for {', '.join(_user(entry.id.id) for entry in hidden)} in the ACL "
@@ -169,7 +168,6 @@ AclSource = Sequence[ACL] | InheritedAcl | None
 
 
 def with_acl(source: AclSource, steps: Steps[T]) -> Steps[T]:
-    """Wrap steps that create nodes with an ACL from ``source``."""
     return source.track(steps) if isinstance(source, InheritedAcl) else steps
 
 

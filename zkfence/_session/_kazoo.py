@@ -83,7 +83,7 @@ class ResponseSlot:
     def set_exception(self, error: Exception) -> None:
         self.set(error)
         if isinstance(error, exceptions.SessionClosedRequireSaslError):
-            # otherwise they would fail as connection losses and be retried indefinitely
+            # Fail the whole batch, or its other requests would be retried indefinitely as connection losses.
             for slot in self._batch.replies:
                 slot.set(error)
 
@@ -127,12 +127,10 @@ class BatchResponse:
         self._done = done
 
     def fail_pending(self) -> None:
-        """Fail all outstanding requests with ``ConnectionLoss``."""
         for slot in self.replies:
             slot.set_exception(exceptions.ConnectionLoss())
 
     def check(self) -> None:
-        """Complete the batch if all responses have arrived."""
         for slot in self.replies:
             if slot.value is _PENDING:
                 return
@@ -183,15 +181,11 @@ class _SealedWatcher:
 
 
 class KazooAdapter:
-    """The drivers' interface to one kazoo client."""
-
     def __init__(self, client: KazooClient, watch: Callable[..., object]) -> None:
         """Create an adapter. ``watch`` is the watcher for all paths, so kazoo stores it only once per node."""
         self._client = client
         self._watch = watch
-        self._in_flight: WeakValueDictionary[str, SharedResponseSlot] = (
-            WeakValueDictionary()
-        )  # keyed by the listed path
+        self._in_flight: WeakValueDictionary[str, SharedResponseSlot] = WeakValueDictionary()
 
     def connection_changed(self) -> None:
         """Stop sharing the requests in flight, which may never get a response."""
@@ -227,7 +221,7 @@ class KazooAdapter:
         except BaseException:
             wake_connection(client)
             raise
-        if shared:  # share only after queuing, because an interrupted request never gets a response
+        if shared:  # only share requests that were queued, because an interrupted one never gets a response
             in_flight.update(shared)
         return responses
 
@@ -308,9 +302,7 @@ class KazooAdapter:
         return None
 
     def _first_failure(self, parts: Sequence[object], responses: Sequence[object]) -> object:
-        """Return the error that aborted a transaction, or ``None``. Operations before the failed one report
-        RolledBack, and those after it RuntimeInconsistency.
-        """
+        """Return the error that aborted a transaction, or ``None``. The other operations only report the rollback."""
         for index, response in enumerate(responses):
             if isinstance(response, Exception) and not isinstance(
                 response, exceptions.RolledBackError | exceptions.RuntimeInconsistency
@@ -356,14 +348,14 @@ def is_ready(client: KazooClient) -> bool:
 
 
 def backlog(client: KazooClient) -> int:
-    """Return the number of queued requests that count towards the limit at which a plain client blocks."""
+    """Return the number of queued requests. Only a plain KazooClient blocks on too many, so a `Client` reports 0."""
     return 0 if isinstance(client, Client) else unread_wakeups(client)
 
 
 def is_from_leader(result: object) -> bool:
-    """Return whether the result of a quorum write came from the leader, which proves that the session was alive.
+    """Return whether the result of a quorum write came from the leader, which confirms that the session was alive.
 
-    The leader also orders rejected writes, but kazoo generates some errors locally.
+    Rejected writes also pass through the leader, but kazoo generates some errors locally.
     """
     if not isinstance(result, Exception):
         return True

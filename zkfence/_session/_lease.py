@@ -1,8 +1,8 @@
 """Client-side computation of the time until which a session is guaranteed to be alive.
 
-Every request *touches* the session at the server that receives it, but only touches that reach the leader postpone the
-expiry. An acknowledged write proves that two kinds did: the handshake of its connection, and any request whose response
-arrived at least one *round* before the write was sent. See "The lease" in docs/internals/protocol.md for the argument.
+Every request renews the session (a "touch" in ZooKeeper), but the expiry is postponed only once the leader learns of
+the renewal. An acknowledged write confirms this for the handshake of its connection, and for every request whose
+response arrived at least `_round` seconds before the write was sent. See "The lease" in docs/internals/protocol.md.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from .._clock import now
 __all__ = ["BEAT_SHARE", "Lease", "longest_tick", "now", "warm_up"]
 
 _MAX_TICK: Final = 6.0
-_ROUND: Final = 3.3  # seconds: half of the longest tickTime, plus a margin for a late leader ping
-_ROUND_SHARE: Final = 0.275  # the same bound as a fraction of the session timeout, which is at least two ticks
+_ROUND: Final = 3.3  # seconds: half of the longest tickTime, plus a margin for a late ping from the leader
+_ROUND_SHARE: Final = 0.275  # `_ROUND` as a fraction of the session timeout, which is at least two ticks
 BEAT_SHARE: Final = 1 / 6
-_LAG_SHARE: Final = 1 / 2  # maximum age of the last proven touch between regular heartbeats
+_LAG_SHARE: Final = 1 / 2  # send an early heartbeat if the last confirmed renewal is older than this fraction
 _DRIFT_SHARE: Final = 0.01
-# Notify holders this much before the deadline, because a thread may wake up late.
-_WARNING_MARGIN: Final = 0.1  # seconds
+# Holders are notified this many seconds before the deadline, because a thread may wake up late.
+_WARNING_MARGIN: Final = 0.1
 _MAX_WARNING_SHARE: Final = 0.05
-_TOUCHES_PER_ROUND: Final = 8  # touches recorded per round
-_ROUNDS_KEPT: Final = 8  # discarding a touch can only shorten the lease
+_TOUCHES_PER_ROUND: Final = 8  # maximum number of session renewals recorded per `_round` interval
+_ROUNDS_KEPT: Final = 8  # limits the history; discarding an old renewal can only shorten the lease
 
 
 class _Touch(NamedTuple):
@@ -40,7 +40,7 @@ class Lease:
     """
 
     def __init__(self) -> None:
-        self._leader_contact_at = float("-inf")  # lower bound on the leader's last contact with the client
+        self._leader_contact_at = float("-inf")  # the leader last renewed the session no earlier than this
         self._written_at = float("-inf")
         self._touched_at = float("-inf")
         self._unproven: deque[_Touch] = deque(maxlen=_TOUCHES_PER_ROUND * _ROUNDS_KEPT)
@@ -76,7 +76,7 @@ class Lease:
             self._written_at = max(self._written_at, sent_at)
 
     def _provable_at(self, round_: float) -> float:
-        """Return the earliest send time at which a write proves the oldest unproven touch."""
+        """Return the earliest send time at which a write confirms the oldest unconfirmed session renewal."""
         return self._unproven[0].responded_at + round_ if self._unproven else float("inf")
 
     def ends_at(self, timeout: float) -> float:
@@ -95,7 +95,7 @@ class Lease:
 
 
 def warm_up(timeout: float) -> float:
-    """Return the seconds until a write can prove a session of unknown history: a first touch plus one round."""
+    """Return the seconds needed to establish a lease for a session with no recorded renewals."""
     return timeout * BEAT_SHARE / 2 + _round(timeout)
 
 

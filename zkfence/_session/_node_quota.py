@@ -12,23 +12,19 @@ ContenderKey = tuple[str, str]  # lock path and GUID; a semaphore uses one GUID 
 # Closing a session writes one record with the paths of all its nodes. Followers cannot read a record larger than
 # jute.maxbuffer (1 MB by default), which takes down the whole ensemble (ZOOKEEPER-4306).
 LIMIT: Final = 900_000  # bytes
-_LENGTH_PREFIX: Final = 4  # bytes in each path's length prefix
+_LENGTH_PREFIX: Final = 4  # bytes
 
 
 class QuotaNode(Protocol):
     guid: str
     lock_path: str
     quota: Any
-    """The quota that holds this node's reservation."""
     reserved: int
-    """The number of bytes reserved for the node."""
 
 
 class NodeQuota:
-    """The total path size of one session's nodes. Each new session gets a new quota."""
-
     def __init__(self, unsettled: dict[int, ContenderKey]) -> None:
-        """Create a quota. Reserved nodes are recorded in ``unsettled``, keyed by ``id()``."""
+        """``unsettled`` receives an entry for each node that has a reservation, keyed by ``id()``."""
         self._taken = 0
         self._unsettled = unsettled
         self._lock = threading.Lock()

@@ -1,7 +1,7 @@
 """Removal of orphaned nodes after ZooKeeper is restored from a backup.
 
-A backup includes the sessions of its time. A session that survives the restore again owns nodes that its client deleted
-long ago. Unless they are removed, they block their locks for as long as the session lives.
+A backup includes sessions and their ephemeral nodes. If a session survives the restore, nodes that its client deleted
+long ago reappear. Unless they are removed, they block their locks for as long as the session lives.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ def remove_orphaned_nodes(session: Session) -> None:
             paths = [path for path in _ephemerals_of(session) if parse_node_name(path.rpartition("/")[2])]
             unknown = [path for path in paths if not session.held_locks.has(path)]
             nodes = driver.run(read_many([Get(path) for path in unknown]))
-            # Collect known contenders after reading the nodes, because each is registered before its node is created.
-            # Read `unsettled` first, because a contender is added to the held locks before it is removed from there.
+            # Collect the known contenders after reading the nodes: a contender is registered before its node exists.
+            # Read `unsettled` first, so that a contender that is moving from there to `held_locks` is not missed.
             known = set(session.unsettled.values())
             known |= session.held_locks.contenders()
             for path, node in zip(unknown, nodes, strict=True):
@@ -51,7 +51,7 @@ def _ephemerals_of(session: Session) -> list[str]:
     submit(client, _GetEphemerals(f"{client.chroot}/"), response)
     try:
         paths: list[str] = response.get(timeout=session.session_timeout)
-    except UnimplementedError:  # ZooKeeper 3.5 also disconnects, so retrying would loop indefinitely
+    except UnimplementedError:  # ZooKeeper 3.5 also drops the connection, so retrying would loop indefinitely
         _unsupported.add(session)
         return []
     except (KazooException, client.handler.timeout_exception):  # retried after the next reconnect

@@ -23,8 +23,6 @@ class ReservationState(Enum):
 
 
 class Reservation:
-    """A reservation of capacity for one batch."""
-
     __slots__ = ("requests", "state", "wake")
 
     def __init__(self, requests: int, wake: Callable[[], object]) -> None:
@@ -34,7 +32,6 @@ class Reservation:
 
     @property
     def taken(self) -> bool:
-        """Whether the capacity is acquired and not yet released."""
         return self.state is ReservationState.TAKEN
 
 
@@ -65,8 +62,8 @@ class RequestLimit:
             return limit
 
     def enter(self, requests: int, wake: Callable[[], object], lock: str = "") -> Reservation:
-        """Request capacity in the queue of ``lock``. If none is free, call `take` after ``wake`` fires. ``wake`` may
-        run in any thread and must not block.
+        """Request capacity in the queue of ``lock``. If none is free, ``wake`` is called later, and the caller must
+        then call `take`. ``wake`` may run in any thread and must not block.
         """
         reservation = Reservation(requests, wake)
         with self._lock:

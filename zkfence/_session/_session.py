@@ -35,8 +35,8 @@ from ._node_quota import ContenderKey, NodeQuota
 from ._watches import Subscriber, WatchDispatcher
 
 _log: Final = get_logger()
-_MAX_TOUCH_AGE_SHARE: Final = 0.65  # of the session timeout; an older touch leaves too short a lease for a grant
-_PROOF_TIME: Final = 1.0  # seconds for a backoff and one write
+_MAX_TOUCH_AGE_SHARE: Final = 0.65  # fraction of the session timeout; an older renewal leaves too short a lease
+_PROOF_TIME: Final = 1.0  # seconds allowed for a backoff and one write
 
 E = TypeVar("E", bound=NotConnected)
 
@@ -57,7 +57,7 @@ class Session:
         self.unsettled: dict[int, ContenderKey] = {}  # contenders whose nodes may exist but are not yet held
         self.quota = NodeQuota(self.unsettled)
         self.pending_removals: deque[Attempt] = deque()  # attempts whose nodes await background deletion
-        self.changing = threading.Lock()  # guards the state of all holdings; held only briefly
+        self.changing = threading.Lock()  # guards the state of all held locks; held only briefly
         self.held_locks = HeldLocksBase()
         self.pid = os.getpid()
         self.lock = threading.Lock()  # guards subscribers, held locks and jobs; held only briefly
@@ -76,11 +76,11 @@ class Session:
         self._update_timeout()
         self._heartbeat = Heartbeat(self)
         now = self.now()
-        self._disconnected_at = now if self.closed else float("-inf")  # lower bound on the next handshake
+        self._disconnected_at = now if self.closed else float("-inf")  # the next handshake starts after this
         self._sees_responses = isinstance(client, Client) and client._observe(self.touched, lambda: self.held_locks.any)
         self.needs_reads = False
         self.earliest_timeout = float("-inf")  # no acquisition times out before this time
-        # An earlier handshake was not observed, but it cannot predate the client's connection thread.
+        # If the client is already connected, its handshake time is unknown, but is after its connection thread started.
         self._started_at = now if self.closed else thread_started_at(client)
         self._lease.connected(self._started_at, now)
         self._continue_xids = xid_listener(client)
@@ -99,7 +99,6 @@ class Session:
 
     @classmethod
     def all(cls) -> list[Session]:
-        """Return all session objects in this process that have not been garbage collected."""
         with cls._registry:
             return list(cls._by_client.values())
 
@@ -142,7 +141,6 @@ class Session:
 
     @property
     def deadline_is_verified(self) -> bool:
-        """Whether the session timeout is known to be the negotiated one."""
         return self._timeout_is_verified
 
     def declare_timeout(self, seconds: float) -> None:
@@ -166,8 +164,8 @@ class Session:
     def expect_locks(self) -> None:
         """Prepare for the client's first lock. If its pings cannot be observed, send cheap periodic reads instead.
 
-        A client that connected long ago has no lease until a write proves the first read. That delay must not make a
-        free lock time out.
+        A client that connected long ago has no lease until a write confirms the first read. Timeouts are postponed
+        until then, so that acquiring a free lock does not time out.
         """
         if self._sees_responses:
             return
@@ -179,11 +177,10 @@ class Session:
             self._start_reads()
 
     def _start_reads(self) -> None:
-        with suppress(RuntimeError):  # no thread is available: the next grant retries, and raises
+        with suppress(RuntimeError):  # no thread is available; the next grant tries again and raises on failure
             self._heartbeat.start()
 
     def stalled(self) -> float:
-        """Return the seconds for which this process recently stalled, or 0 if the stalls were too short to matter."""
         return self._heartbeat.stalled()
 
     def keep_alive(self) -> None:
@@ -191,7 +188,6 @@ class Session:
         self._heartbeat.start()
 
     def watch_soon(self) -> None:
-        """Schedule watches for newly held nodes."""
         self._heartbeat.watch_soon()
 
     def until_warning(self) -> float:
@@ -199,17 +195,14 @@ class Session:
         return self._lease.warns_at(self.session_timeout) - self.now()
 
     def beat_due_at(self) -> float:
-        """Return the time at which the next heartbeat is due while the session is in use."""
         return self._lease.beat_due_at(self.session_timeout)
 
     @property
     def closed(self) -> bool:
-        """Whether the client is closed, so that all requests fail until it is restarted."""
         return is_closed(self.client)
 
     @property
     def ready(self) -> bool:
-        """Whether the client is connected to a writable server."""
         return is_ready(self.client)
 
     @property
@@ -218,7 +211,7 @@ class Session:
         return self.held_locks.any or self.watches.has_waiters
 
     def explain(self, error: E) -> E:
-        """Return a timeout error, with a more specific message if the client is connected to a read-only server."""
+        """Return ``error``, with a more specific message if the client is connected to a read-only server."""
         if self.client.client_state == "CONNECTED_RO":
             message = (
                 "the client is connected to a read-only ZooKeeper server, which has lost its quorum and cannot grant "
@@ -228,7 +221,6 @@ class Session:
         return error
 
     def check_usable(self, lock_name: str) -> None:
-        """Raise `ForkedError` in a forked child, or `NotConnected` if the client is closed."""
         if os.getpid() != self.pid:
             raise ForkedError(lock_name)
         if self.closed:
@@ -286,7 +278,7 @@ class Session:
                 self.session_id = None
         self.kazoo.connection_changed()
         if state == KazooState.LOST:
-            self.held_locks.session_lost()  # first, so that woken callers see the loss and can acquire again
+            self.held_locks.session_lost()  # before waking callers, so that they see the loss and can acquire again
         self.watches.notify("")
         self._heartbeat.connection_changed()
         if state == KazooState.CONNECTED:
@@ -295,7 +287,7 @@ class Session:
             self.held_locks.reconnected()
 
     def warn_of_outage(self) -> None:
-        """Warn once per long outage that a plain KazooClient must be restarted if ZooKeeper was restored."""
+        """During a long outage, warn once that a plain KazooClient must be restarted if ZooKeeper was restored."""
         if isinstance(self.client, Client) or self._warned_connection == self.connection:
             return
         duration = self.now() - self._disconnected_at
@@ -308,7 +300,6 @@ class Session:
             )
 
     def run_in_background(self, job: Callable[[], None], *, first: bool = False) -> None:
-        """Queue a job on the session's background worker. See `JobQueue.submit`."""
         self.jobs.submit(job, first=first)
 
 

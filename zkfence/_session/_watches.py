@@ -15,8 +15,6 @@ _log: Final = get_logger()
 
 
 class Subscriber(Protocol):
-    """A receiver of watch events and connection changes."""
-
     def changed(self, path: str, departure: Departure | None = None) -> None:
         """Handle a watch event on ``path``, or a connection change if ``path`` is empty. ``departure`` is the cause,
         if known. Called on kazoo's threads, so it must not block.
@@ -29,7 +27,7 @@ class WatchDispatcher:
     def __init__(self, lock: threading.Lock) -> None:
         self.lock = lock  # shared with the session, which replaces it after a fork
         self._subscribers: dict[str, set[Subscriber]] = defaultdict(set)
-        self._releasing: set[str] = set()  # awaited nodes that a local holder is currently deleting
+        self._releasing: set[str] = set()  # watched nodes that a holder in this session is currently deleting
 
     @property
     def has_waiters(self) -> bool:
@@ -37,7 +35,7 @@ class WatchDispatcher:
         return bool(self._subscribers.get(""))
 
     def node_changed(self, path: str, under: Seal | None, *, deleted: bool) -> None:
-        if not deleted or path not in self._releasing:  # otherwise `end_release` notifies the subscribers
+        if not deleted or path not in self._releasing:  # `end_release` reports this session's own releases
             self.notify(path, Deleted(path, under) if deleted and under else None)
 
     def notify(self, path: str, departure: Departure | None = None) -> None:
@@ -65,7 +63,7 @@ class WatchDispatcher:
         return path in self._subscribers
 
     def begin_release(self, holder: PastHolder) -> None:
-        """Record that a local holder is about to delete its node. The caller must then call `end_release`."""
+        """Record that a holder in this session is about to delete its node. The caller must then call `end_release`."""
         self._releasing.add(holder.path)
 
     @never_blocks
