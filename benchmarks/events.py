@@ -50,7 +50,10 @@ def main(rounds: int = _ROUNDS) -> None:
 
 
 def _cpu(step: Callable[[], object], end: Callable[[], None]) -> float:
-    """Return the CPU microseconds per call of ``step``, including ``end``, which waits for pending events."""
+    """Return the CPU time per call of ``step``, in microseconds.
+
+    The time includes one final call of ``end``, which waits for pending events.
+    """
     started = time.process_time()
     for _ in range(_CYCLES):
         step()

@@ -38,7 +38,10 @@ _SETTLE_SECONDS: Final = 10
 
 @dataclass(frozen=True)
 class Location:
-    """A directory, or a bucket at ``endpoint``. boto3 is imported only for a bucket, because memory is measured."""
+    """A directory, or an S3 bucket at ``endpoint``.
+
+    boto3 is imported lazily, so that it does not inflate the memory measured for a directory.
+    """
 
     name: str
     endpoint: str = ""

@@ -26,7 +26,8 @@ _INTERRUPTED: Final = 130
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark and return the exit status.
 
-    1: a measurement failed or ``--check`` found a missed target. 130: Ctrl-C, after printing partial results.
+    The status is 1 if a measurement failed or ``--check`` found a missed target. After Ctrl-C, partial results are
+    printed and the status is 130.
     """
     options = Options.parse(arguments)
     console, progress_console = Console(highlight=False), Console(stderr=True, highlight=False)

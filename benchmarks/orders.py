@@ -35,7 +35,7 @@ _out = partial(print, flush=True)
 
 
 def _report_growth(shop: Shop, orders: int) -> bool:
-    """Return whether all sizes stayed within the limit."""
+    """Process the orders and print the growth of each metric. Return whether all stayed within the limit."""
     console, start = Console(stderr=True), time.perf_counter()
     with Progress(console=console, transient=True, disable=not console.is_terminal, refresh_per_second=1) as progress:
         task = progress.add_task("orders", total=orders)

@@ -52,7 +52,7 @@ class _Table:
         self.connection.commit()
 
     def drain(self, zk: zkfence.Client, entries: int) -> tuple[float, float]:
-        """Return entries per second, and the seconds until the first one."""
+        """Add and relay a backlog. Return the entries sent per second, and the delay of the first entry in seconds."""
         self.fill([f"healthy-{number}" for number in range(entries)])
         leadership = zkfence.Leadership(zkfence.FencedLock(zk, "outbox"))
         times: list[float] = []
@@ -87,7 +87,7 @@ def _table(server: object, name: str) -> Iterator[_Table]:
 
 
 def _compare(database: str, zk: zkfence.Client, options: argparse.Namespace) -> float:
-    """Print one row, and return its ratio."""
+    """Print the results for one database. Return the ratio of the throughput with and without blocked entries."""
     with _SERVERS[database]() as server, _table(server, "clear") as clear, _table(server, "blocked") as blocked:
         blocked.fill([f"down-{number}" for number in range(options.dead_letters)], blocked.never)
         blocked.fill([f"down-{number % options.dead_letters}" for number in range(options.blocked)])

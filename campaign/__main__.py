@@ -39,7 +39,8 @@ _SERVERS: Final = 3
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the campaign and return the exit status.
 
-    0: success. 1: a violation was found. 3: the run was inconclusive or the campaign itself failed. 130: Ctrl-C.
+    The status is 0 on success, 1 if a violation was found, 3 if the run was inconclusive or the campaign itself failed,
+    and 130 after Ctrl-C.
     """
     options = Options.parse(arguments)
     console = Console(stderr=True)

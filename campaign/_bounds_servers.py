@@ -18,10 +18,10 @@ from zkfence_receivers.testing._process import ServerProcess, Workspace
 from ._workers import run_module
 
 _TICK: Final = 0.5  # ZooKeeper's tickTime, in seconds
-# Without this option, a leader whose follower changed its vote waits for initLimit (50 ticks here).
+# Without this option, a new leader waits for initLimit (50 ticks here) if one of its followers has changed its vote.
 _JVM_OPTIONS: Final = ("-Dzookeeper.leader.maxTimeToWaitForEpoch=500",)
 SESSION_TIMEOUT: Final = 2.0  # session timeout of the holders, in seconds
-MAX_WAITERS: Final = 5  # maximum number of holders with a concurrent waiter
+MAX_WAITERS: Final = 5  # maximum number of locks that are waited for concurrently
 _TIMEOUT: Final = 60.0
 
 
@@ -71,7 +71,8 @@ def start_servers(number: int = 3) -> Iterator[BoundsServers]:
         workspace = Workspace("bounds")
         stack.callback(workspace.close)
         threads = stack.enter_context(ThreadPoolExecutor(MAX_WAITERS))
-        # Entered last so that it closes first, which aborts pending acquisitions before the threads are joined.
+        # The client is entered last so that it closes first. This aborts pending acquisitions before the threads are
+        # joined.
         client = stack.enter_context(zkfence.connect(ensemble.hosts, session_timeout=10.0))
         yield BoundsServers(ensemble, links, client, workspace, threads)
 

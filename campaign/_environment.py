@@ -31,7 +31,7 @@ STORES: Final = ("files", "small disk", "redis", "postgres", "mariadb", "gateway
 _DISK_SIZE: Final = 16 * 2**20
 # Preallocate small transaction logs, because they are saved with the results.
 _JVM_OPTIONS: Final = ("-Dzookeeper.preAllocSize=256",)
-_FIRST_GROUP: Final = 61_000  # group IDs from here on are unassigned
+_FIRST_GROUP: Final = 61_000  # first of the unassigned Unix group IDs that the servers run with
 
 Rack = Sequence[Proxy]
 """The proxies shared by a group of workers, one per ZooKeeper server."""
@@ -39,7 +39,10 @@ Rack = Sequence[Proxy]
 
 @dataclass(frozen=True)
 class Environment:
-    """The running servers and workers. Only ``finished``, ``racks`` and read-only access are thread-safe."""
+    """The running servers and workers.
+
+    Reading is thread-safe. Only ``finished`` and ``racks`` may be modified from several threads.
+    """
 
     worker_options: WorkerOptions  # connects directly, bypassing the proxies
     ensemble: LocalEnsemble
@@ -98,9 +101,11 @@ def open_environment(
 ) -> Iterator[Environment]:
     """Start all servers and prepare the workers. Clean up everything on exit.
 
-    ``disk`` is the mount point for a small file system. ``loses_packets`` enables packet loss, which needs a private
-    network namespace. Workers import zkfence from the checkout ``library``; half of the basic workers use ``mix``
-    instead, if given. ``triggers`` controls whether the account tables stay protected.
+    ``disk`` is the mount point for a small file system.
+    ``loses_packets`` enables packet loss, which needs a private network namespace.
+    ``library`` is the checkout from which the workers import zkfence.
+    ``mix`` is an optional second checkout, which half of the basic workers use instead.
+    ``triggers`` controls whether the account tables stay protected.
     """
     names = [f"worker-{number}" for number in range(workers)]
     nodes = [f"node-{number}" for number in range(1, servers + 1)]

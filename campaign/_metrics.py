@@ -77,7 +77,9 @@ class Metrics:
 
     @property
     def void(self) -> bool:
-        """Whether the run is inconclusive, because it had no stale write or the unfenced control store lost no data."""
+        """Whether the run is inconclusive, because no stale write occurred or the unfenced control store lost no
+        data.
+        """
         return not self.stale or not self.lost
 
     @classmethod
@@ -148,7 +150,8 @@ def _recoveries(by_action: Mapping[str, Sequence[Operation]]) -> Mapping[str, Re
         if write.outcome == "ok":
             key = write.lock, write.token
             written[key] = min(write.completed, written.get(key, write.completed))
-    grants: dict[str, list[tuple[int, int]]] = defaultdict(list)  # per lock: times of each grant and its first write
+    # For each lock, collect the time of each grant and the time of that grant's first write.
+    grants: dict[str, list[tuple[int, int]]] = defaultdict(list)
     for grant in by_action["acquire"]:
         if grant.outcome == "ok" and (first := written.get((grant.lock, grant.token))) is not None:
             grants[grant.lock].append((grant.completed, first))

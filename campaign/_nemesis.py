@@ -14,7 +14,8 @@ from ._environment import Environment
 from ._faults import LANES, Fault, name_of
 from ._schedule import schedule
 
-FAULT: Final = "fault"  # history action that starts at injection and completes when recovery is possible
+# History action for a fault. It starts when the fault is injected and completes when the workers can recover.
+FAULT: Final = "fault"
 
 
 class Nemesis:
@@ -25,7 +26,10 @@ class Nemesis:
         self._on_fault = on_fault
 
     def run(self, faults: Sequence[Fault], seed: str, seconds: float, *, once: bool) -> None:
-        """Inject faults for ``seconds``, or until each has run if ``once`` is set. Undo all faults before returning."""
+        """Inject faults for ``seconds``, and undo all of them before returning.
+
+        If ``once`` is true, inject each fault only once, and return early when all have run.
+        """
         plans = {}
         for name, lane in LANES.items():
             if chosen := [fault for fault in lane.faults if fault in faults]:

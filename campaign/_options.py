@@ -21,7 +21,10 @@ _KINDS: Final = {name_of(fault).replace(" ", "-"): fault for lane in LANES.value
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """Parsed options. ``once`` stops after injecting each fault once; ``folder`` is the output directory."""
+    """Parsed options.
+
+    If ``once`` is true, the campaign stops after injecting each fault once. ``folder`` is the output directory.
+    """
 
     minutes: float
     workers: int

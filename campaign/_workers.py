@@ -22,7 +22,10 @@ def packages_of(checkout: Path) -> list[Path]:
 
 
 def link_library(checkout: Path, directory: Path) -> Path:
-    """Create a directory that links to the checkout's two packages only, so that it does not shadow `campaign`."""
+    """Create a directory with symlinks to the checkout's two packages.
+
+    Putting the whole checkout on the import path would shadow `campaign`.
+    """
     directory.mkdir()
     for package in packages_of(checkout):
         (directory / package.name).symlink_to(package)
@@ -30,7 +33,10 @@ def link_library(checkout: Path, directory: Path) -> Path:
 
 
 def previous_workers(programs: Sequence[str], directory: Path) -> dict[str, Path]:
-    """Return the library path of each extra worker that runs 0.2.0, which has no temporary locks or floors."""
+    """Return the library path of each extra worker that runs zkfence 0.2.0.
+
+    That version has no temporary locks or floors.
+    """
     if "orders" not in programs:
         return {}
     directory.mkdir()

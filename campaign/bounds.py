@@ -38,7 +38,10 @@ _DEFAULT_WIDTH: Final = 120  # columns, when stdout is not a terminal
 
 @dataclass(frozen=True)
 class Bound:
-    """A time limit and the duration of each trial, in seconds. Durations are negative if the end event came first."""
+    """The measured times until an expected event, and their upper limit, in seconds.
+
+    A time is negative if the event occurred before the moment from which it is measured.
+    """
 
     fault: str
     until: str

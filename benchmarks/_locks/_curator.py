@@ -16,7 +16,8 @@ from ._row import POOL
 
 _CLASSES: Final = BUILD / "classes"
 _SOURCE: Final = Path(__file__).with_name("CuratorWorker.java")
-_RECIPES: Final = DEBIAN_JARS / "curator-recipes.jar"  # its manifest lists all dependencies except the logging backend
+# this jar's manifest lists all dependencies except the logging backend
+_RECIPES: Final = DEBIAN_JARS / "curator-recipes.jar"
 _NO_LOG: Final = DEBIAN_JARS / "slf4j-nop.jar"
 
 

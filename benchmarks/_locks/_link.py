@@ -1,4 +1,4 @@
-"""A TCP proxy on the loopback interface that adds latency, so that round trips dominate everything else."""
+"""A loopback TCP proxy that adds latency, so that the number of round trips dominates the measured time."""
 
 from __future__ import annotations
 

@@ -6,7 +6,10 @@ from ._wire import Connection
 
 
 class RawLock:
-    """A minimal lock that needs two round trips per cycle and one per handoff. It waits only if ``is_contended``."""
+    """A minimal lock that needs two round trips per cycle and one per handoff.
+
+    If ``is_contended`` is false, the lock does not wait for other holders.
+    """
 
     def __init__(self, connection: Connection, name: str, *, is_new: bool, is_contended: bool) -> None:
         self._connection = connection

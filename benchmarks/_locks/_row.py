@@ -10,7 +10,11 @@ POOL: Final = 500  # number of lock names in the shared pool
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A scenario. ``target`` is zkfence's target rate relative to kazoo. See `_worker` for ``names`` and ``use``."""
+    """A benchmark scenario.
+
+    ``target`` is the rate that zkfence should reach, relative to kazoo. `_worker` documents the values of ``names`` and
+    ``use``.
+    """
 
     name: str
     title: str

@@ -19,7 +19,8 @@ from ._worker_group import SESSION_TIMEOUT, WorkerGroup
 
 _FILL: Final = Row("fill", "", 1, "fill")
 _WARM_UP: Final = (Row("warm-up", "", 8, "own"), Row("warm-up", "", 8, "one"))
-_IDLE_SECONDS: Final = 0.8 * SESSION_TIMEOUT  # so long that no earlier write can provide the lease for a new grant
+# Idle for long enough that a new grant cannot rely on the lease from an earlier write.
+_IDLE_SECONDS: Final = 0.8 * SESSION_TIMEOUT
 _AFTER_IDLE_SECONDS: Final = 0.35 * SESSION_TIMEOUT  # time until new writes extend the lease again
 
 

@@ -11,7 +11,8 @@ from zkfence.testing import LocalEnsemble, LocalNode
 
 # Test servers limit JIT compilation to start quickly. This option overrides that, because the last one wins.
 _JVM_OPTIONS: Final = ("-XX:TieredStopAtLevel=4",)
-_UNLIMITED_REMOVAL: Final = "-Dznode.container.maxPerMinute=1000000"  # the default allows 83 temporary locks a second
+# By default, ZooKeeper removes at most 83 temporary locks per second.
+_UNLIMITED_REMOVAL: Final = "-Dznode.container.maxPerMinute=1000000"
 _HEAP: Final = "512m"
 _TICK: Final = 2.0  # seconds; ZooKeeper's own default
 _SNAPSHOT_EVERY: Final = 10_000_000  # transactions; avoids a snapshot during a run, which would skew one measurement

@@ -1,11 +1,24 @@
 """A Python worker: ``python -m benchmarks._locks._worker CONTENDER HOSTS SESSION_TIMEOUT REDIS_PORT``.
 
-Each input line is ``NAMES USE SECONDS CYCLES WORKERS``: acquire and release for at least that long and that often.
+Each input line is ``NAMES USE SECONDS CYCLES WORKERS``. The worker acquires and releases locks for at least SECONDS
+seconds and CYCLES cycles.
 
-    NAMES    own: one per worker; one: the same for all; new: never used before; pool: a random one of the pool;
-             fill: each of the pool in turn
-    USE      kept: one lock object; fresh: an object per cycle; paced: fresh, with pauses; redis: fresh, with an update
-    WORKERS  always 1 here; CuratorWorker.java runs several
+NAMES selects the lock name:
+
+- ``own``: a separate name for each worker.
+- ``one``: the same name for all workers.
+- ``new``: a name that was never used before.
+- ``pool``: a random name from the pool.
+- ``fill``: each name in the pool in turn.
+
+USE selects how the lock is used:
+
+- ``kept``: reuse one lock object.
+- ``fresh``: create a lock object for each cycle.
+- ``paced``: like ``fresh``, with pauses.
+- ``redis``: like ``fresh``, with an update in Redis.
+
+WORKERS is always 1 for a Python worker. CuratorWorker.java runs several workers in one process.
 
 The response is a line of JSON with the elapsed time and the duration of each acquire, in seconds, for each worker.
 """

@@ -15,7 +15,10 @@ class Sample(NamedTuple):
 
 
 class Growth(NamedTuple):
-    """Samples of one metric in the early and late windows. Medians are compared, because cleanup causes oscillation."""
+    """Samples of one metric in the early and late windows.
+
+    The medians are compared, because periodic cleanup makes the values oscillate.
+    """
 
     early: Sequence[int]
     late: Sequence[int]

@@ -20,7 +20,7 @@ from .._locks._contender import TEMPORARY
 from .._locks._servers import Servers
 from ._growth import Sample
 
-# shared with the lock benchmark, so that its locks compete with the cleanup
+# Use the lock benchmark's namespace, so that its locks are measured while the cleanup is running.
 _NAMESPACE: Final = f"/bench-{TEMPORARY.name}"
 _BATCH: Final = 25  # orders per command
 _TIMEOUT: Final = 120.0
@@ -49,7 +49,7 @@ class Shop:
         self._memory = {worker: worker.request("0 0", timeout=_TIMEOUT)["memory"] for worker in self._workers}
 
     def mark_sizes(self) -> tuple[int, int]:
-        """Process order 0, which creates the namespace. Return the bytes of its marks in PostgreSQL and Redis."""
+        """Process order 0, which creates the namespace. Return its mark's size in bytes in PostgreSQL and in Redis."""
         self._workers[0].request("0 1", timeout=_TIMEOUT)
         row = self._number("SELECT pg_column_size(marks.*) FROM zkfence.marks")
         return row, cast(int, self._redis.memory_usage("zkfence:{order-0}:mark"))

@@ -46,7 +46,7 @@ class Cell:
 
 
 class Clients:
-    """The client processes for one side of one scenario. They start once and write on command."""
+    """The client processes for the fenced or unfenced side of a scenario. They are reused across measurements."""
 
     def __init__(self, pair: Pair, side: Side, location: Location, row: Row, logs: Path) -> None:
         self._row = row

@@ -17,7 +17,7 @@ class FlushCounter:
         self._stats = [Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat") for device in devices]
 
     def now(self) -> int | None:
-        """Return the current count, or ``None`` without Linux or without an underlying block device."""
+        """Return the current flush count, or ``None`` if the platform is not Linux or there is no block device."""
         counts = [count for stat in self._stats if (count := _count(stat)) is not None]
         return sum(counts) if counts else None
 

@@ -25,9 +25,10 @@ class Side(StrEnum):
 
 
 class Pair(ABC):
-    """A fenced and an unfenced way to write to one store. ``per_write`` is the number of store writes per call.
+    """Base class for a benchmark of fenced and unfenced writes to one store.
 
-    `fenced` and `unfenced` run in worker processes, and `serve` runs in the main process.
+    ``per_write`` is the number of store writes per call. `fenced` and `unfenced` run in worker processes, and `serve`
+    runs in the main process.
     """
 
     name: ClassVar[str]
@@ -47,7 +48,10 @@ class Pair(ABC):
 
     @abstractmethod
     def fenced(self, location: Location, resource: str, *, shared: bool) -> AbstractContextManager[Write]:
-        """Yield a function that writes through the receiver. If ``shared``, clients share the resource and a grant."""
+        """Yield a function that writes through the receiver.
+
+        If ``shared`` is true, all clients use the same resource and the same grant.
+        """
 
     @abstractmethod
     def unfenced(self, location: Location, resource: str) -> AbstractContextManager[Write]:
@@ -67,7 +71,8 @@ def whole_job(receiver: Receiver, resource: str) -> Write:
 def claimed_write(receiver: Receiver, resource: str, *, shared: bool) -> Write:
     """Claim the resource and return a function that writes to it.
 
-    If ``shared``, all clients use one stamp without an op number, so that their concurrent requests are all accepted.
+    If ``shared`` is true, all clients use one stamp without an op number, so that their concurrent requests are all
+    accepted.
     """
     if not shared:
         return receiver.claim(resource, claim_stamp()).write

@@ -8,7 +8,10 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A scenario. If ``shared``, all clients write to the same resource. ``size`` is the payload size in bytes."""
+    """A benchmark scenario.
+
+    If ``shared`` is true, all clients write to the same resource. ``size`` is the payload size in bytes.
+    """
 
     clients: int
     shared: bool

@@ -54,7 +54,7 @@ class SqliteJobPair(SqlJobPair, SqlitePair):
     def serve(self) -> Iterator[Location]:
         with super().serve() as location:
             with closing(self.connect(location)) as connection:
-                # set it up front, because two workers would race to do so
+                # Enable WAL mode now, because two workers would otherwise race to enable it.
                 connection.execute("PRAGMA journal_mode = WAL")
             yield location
 

@@ -16,7 +16,8 @@ from ._pair import Pair, Side, Write
 
 
 def main(module: str, name: str, side: str, location: str, resource: str, shared: str) -> None:
-    pair: Pair = getattr(import_module(module), name)()  # importing the other stores' drivers would add a second
+    # Import only this store's module, because importing all drivers would add a second to the startup time.
+    pair: Pair = getattr(import_module(module), name)()
     parsed_location = json.loads(location)
     if side == Side.FENCED:
         opened = pair.fenced(parsed_location, resource, shared=shared == "shared")

@@ -101,7 +101,7 @@ LANES: Final[Mapping[str, Lane]] = {
         ),
     ),
 }
-"""Lanes run concurrently, so faults from different lanes overlap."""
+"""The groups of faults, by name. Each group runs in a separate thread, so faults from different groups can overlap."""
 
 
 def name_of(fault: Fault) -> str:

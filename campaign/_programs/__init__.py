@@ -29,7 +29,10 @@ BANKING: Final = ("transfer", "psycopg2", "rogue", "mariadb")
 """The programs that use the protected tables in `_bank`."""
 
 UNFENCED: Final = "run"
-"""The program that must never be paused: its writes are unfenced, so it relies on terminating its command in time."""
+"""The program that must never be paused.
+
+Its writes are unfenced, so it is safe only if `zkfence run` can terminate the command in time.
+"""
 
 
 def workers_of(program: str) -> list[str]:

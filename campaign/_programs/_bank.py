@@ -17,7 +17,7 @@ from zkfence_receivers import MySQLReceiver, PostgresReceiver
 from .._worker_options import WorkerOptions
 from . import BANKING, PROGRAMS
 
-# The spare accounts keep transfers going while a paused holder has two locks.
+# The four spare accounts let transfers continue while a paused worker holds the locks of two accounts.
 ACCOUNTS: Final = tuple(f"account-{name}" for name in (*BANKING, *range(4)))
 OPENING_BALANCE: Final = 10**9
 NOT_FENCED: Final = "ZK001"  # the SQLSTATE of a write that a protected table rejects

@@ -19,8 +19,8 @@ from . import _tally
 from ._context import Context
 
 _LOCKS: Final = "/zkfence/locks"
-_NAMES: Final = 30  # few enough that removed locks are reopened
-_JOURNAL_BYTES: Final = 600  # per entity: about five jobs
+_NAMES: Final = 30  # Keep this small, so that names are reused and deleted locks are recreated.
+_JOURNAL_BYTES: Final = 600  # journal growth before switching to the next entity (about five jobs)
 _CAN_RETIRE: Final = hasattr(zkfence, "retire_marks")
 _LOCK_OPTIONS: Final[dict[str, Any]] = {"temporary": True} if _CAN_RETIRE else {}
 _REPLAYS: Final = "rejected replays" if _CAN_RETIRE else "rejected replays of the previous release"
@@ -29,9 +29,10 @@ H = TypeVar("H", bound=Handle)
 
 
 def _is_rejection(error: ZkfenceError) -> bool:
-    """Return whether the error is a rejection, in this release or the previous one.
+    """Return whether the error means that the store rejected the request.
 
-    The previous release reports a retired mark as corrupt, and a token below the floor as a store failure.
+    The previous zkfence version reports a retired mark as corrupt, and a token below the floor as a store failure. Both
+    count as rejections.
     """
     return isinstance(error, Refused | MarkCorrupt) or "below the floor" in str(error)
 
@@ -81,7 +82,7 @@ class Entities(Generic[H]):
             self._saved.append((entity, grant.stamp(entity)))
 
     def _count_and_tidy(self, locks: set[str]) -> None:
-        """Count the locks that ZooKeeper removed, and occasionally tidy those that the previous release left behind."""
+        """Count the locks that ZooKeeper removed, and occasionally delete idle locks left by the previous version."""
         self._report("removed locks", len(self._seen - locks))
         self._seen = locks
         if random.random() < 0.1:  # noqa: S311
@@ -90,7 +91,10 @@ class Entities(Generic[H]):
             _locks.tidy(self._client, idle)
 
     def _replay(self, locks: set[str]) -> None:
-        """Replay saved stamps once their lock and mark have been removed. After an outage, the next call retries."""
+        """Resend saved stamps whose lock and mark have been removed, and report any that the store accepts.
+
+        If an outage interrupts a request, the next call retries it.
+        """
         while self._saved:
             entity, stamp = self._saved[0]
             if entity in locks or self._store.mark(entity) is not None:

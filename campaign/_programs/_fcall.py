@@ -19,7 +19,7 @@ from ._journal import Rejected
 from ._ledgers import list_key
 
 _NAMES: Final = ("user:{}", "report {}.csv", "Zähler/{}")
-# An unencoded name works only until its encoded form is used, so switch to a new resource regularly.
+# A resource's unencoded name stops working once its encoded name has been used, so switch to a new resource regularly.
 _GRANTS_PER_RESOURCE: Final = 6
 
 

@@ -63,9 +63,9 @@ class Journal:
             return [Record(*json.loads(line)) for line in file if line.startswith(b"[") and line.endswith(b"\n")]
 
     def expect_success(self, *, above: int = 0, worker: str = "") -> Callable[[], bool]:
-        """Return a predicate for whether a write with a token higher than ``above`` was acknowledged since this call.
+        """Return a predicate that becomes true once a new write with a token higher than ``above`` is acknowledged.
 
-        If ``worker`` is given, only its writes count.
+        Writes acknowledged before this call are ignored. If ``worker`` is given, only that worker's writes count.
         """
         offset = self.path.stat().st_size
         return lambda: any(

@@ -79,7 +79,8 @@ def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
         for file in [path] if path.is_file() else sorted(path.glob("*/*")):
             yield from (_parse(program, line) for line in file.read_text().splitlines())
     else:
-        # A running command repeats its line. Collapse repeats, so that only interleaved commands add extra entries.
+        # A running command writes the same line repeatedly. Collapse consecutive duplicates, so that extra entries
+        # appear only if two commands overlapped.
         lines = ledger_file(options, program).read_text().splitlines()
         yield from (_parse(program, line) for line, _ in groupby(lines))
 

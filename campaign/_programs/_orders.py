@@ -1,4 +1,4 @@
-"""Workload with one temporary lock per order in PostgreSQL. One extra worker runs the previous release."""
+"""Workload with one temporary lock per order in PostgreSQL. One extra worker runs the previous zkfence version."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ def _task(context: Context, delegate: Stamp, name: str) -> None:
 
 
 def _delegate(grant: zkfence.Grant, resource: str) -> Stamp:
-    # Earlier releases (see --library) have no delegate() and pass a stamp instead.
+    # Older zkfence versions (see --library) have no delegate(), so pass a stamp instead.
     return grant.delegate() if hasattr(grant, "delegate") else grant.stamp(resource)
 
 

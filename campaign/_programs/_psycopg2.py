@@ -53,7 +53,7 @@ def reconnecting(context: Context, job: Callable[[zkfence.Client, Any], None]) -
             job(client, connection)
         except psycopg2.Error as error:
             if error.pgcode == NOT_FENCED:
-                raise  # the write was fenced, so this is a violation
+                raise  # the database must not reject a fenced write as unfenced
             if connection:
                 connection.close()
             connection = None

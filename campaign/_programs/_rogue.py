@@ -28,7 +28,9 @@ _WRITES: Final = (
 
 
 def _make_mistake(connection: Any, mistake: str, account: str, stamps: dict[str, Stamp], stale: Stamp) -> None:
-    """Misuse the fence so that it does not cover ``account``. Ignore any rejection, as careless code would."""
+    """Call the fence function incorrectly, so that ``account`` stays unfenced. Ignore errors, as careless code
+    would.
+    """
     if mistake == "no fence":
         return
     cursor, (other,) = connection.cursor(), stamps.keys() - {account}

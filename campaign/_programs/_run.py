@@ -64,6 +64,6 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
             context.journal.add(Record(name, "acknowledged", token))
 
     with ExitStack() as stack:
-        # Use dedicated proxies, so that disconnecting this worker affects no other and no other fault reconnects it.
+        # Use dedicated proxies, so that this worker can be disconnected alone and other faults cannot reconnect it.
         links = [stack.enter_context(Proxy(address)) for address in context.options.hosts.split(",")]
         yield job

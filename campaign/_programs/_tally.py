@@ -15,7 +15,10 @@ _FILE: Final = Path(DIRECTORY, "tally")
 
 
 def add(folder: Path, name: str, value: int | str) -> None:
-    """Increment a counter, or report a violation if ``value`` is text. Adding 0 declares a required counter."""
+    """Increment a counter, or report a violation if ``value`` is a string.
+
+    Adding 0 declares a counter that must be nonzero by the end of the run.
+    """
     with (folder / _FILE).open("ab", buffering=0) as file:
         file.write(json.dumps([name, value]).encode() + b"\n")
 

@@ -54,7 +54,7 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
                 transfer(context, grants, store.transaction(grants))
             except (psycopg.Error, pymysql.Error) as error:
                 if getattr(error, "sqlstate", None) == NOT_FENCED:
-                    raise  # the write was fenced, so this is a violation
+                    raise  # the database must not reject a fenced write as unfenced
 
     store = context.postgres() if PROGRAMS[context.program] == "postgres" else context.mariadb()
     with context.options.connect() as client, store:

@@ -25,7 +25,7 @@ SINGLE_CLIENT = ROWS[0]
 
 
 @pytest.mark.long
-def test_quick_run_reports_all_contenders(tmp_path: Path) -> None:
+def test_quick_run_reports_all_lock_implementations(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks.locks", "--quick", "--seconds", "0.1", "--only", "zkfence,kazoo,raw"]
     command += ["--link", "10"]
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
@@ -83,7 +83,7 @@ def test_percentiles_cover_all_rounds():
 
 
 @pytest.mark.parametrize(("rate", "status"), [(14, 1), (16, 0)])
-def test_check_fails_below_target(rate, status, tmp_path, monkeypatch, capsys):
+def test_check_option_fails_if_rate_is_below_target(rate, status, tmp_path, monkeypatch, capsys):
     def fake_run(options, servers, results, progress):
         results.series[SINGLE_CLIENT, ZKFENCE].cells.append(_cell(rate))
         results.series[SINGLE_CLIENT, KAZOO].cells.append(_cell(10))

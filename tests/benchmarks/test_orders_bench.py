@@ -19,5 +19,5 @@ def test_growth_compares_window_medians(size, grows):
     assert (growth_of(samples, 1000)["marks"].factor > LIMIT) == grows
 
 
-def test_empty_window_returns_no_result():
+def test_growth_is_not_reported_if_window_has_no_samples():
     assert growth_of([Sample(1000, {"marks": 1})], 1000) == {}

@@ -24,7 +24,7 @@ SINGLE_CLIENT = Row(1, False, 100)
 
 
 @pytest.mark.long
-def test_quick_run_reports_all_pairs(tmp_path: Path) -> None:
+def test_quick_run_reports_all_receiver_benchmarks(tmp_path: Path) -> None:
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
 
     result = subprocess.run(

@@ -23,7 +23,7 @@ def test_quick_run_reports_time_memory_and_exponents(capsys: pytest.CaptureFixtu
     assert [figure.partition(" ")[2] for figure in figures] == ["s", "s", "", "MiB", "MiB", ""]
 
 
-def test_exponents_are_computed_from_tenfold_workload(
+def test_growth_exponents_are_computed_from_both_workload_sizes(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scale, "LocalEnsemble", lambda **_: nullcontext(SimpleNamespace(hosts="")))

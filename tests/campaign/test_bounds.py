@@ -11,7 +11,7 @@ from zkfence import NotConnected
 pytestmark = pytest.mark.long
 
 
-def test_each_bound_is_measured() -> None:
+def test_every_failover_time_is_measured() -> None:
     bounds = list(measure(tries=1))
     assert len(bounds) == 8
     assert all(bound.seconds for bound in bounds)

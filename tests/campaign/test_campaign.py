@@ -30,7 +30,7 @@ def campaign(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
-def test_only_unfenced_control_loses_writes(tmp_path: Path) -> None:
+def test_only_unfenced_control_store_loses_writes(tmp_path: Path) -> None:
     faults = ["stale-writers", "killed-worker", "killed-leader", "killed-gateway", "wrong-worker-clocks"]
     faults += ["cut-off-server"]
     folder, stores = tmp_path / "campaign", "files,redis,gateway"
@@ -59,7 +59,7 @@ def test_all_programs_survive_lock_takeover_without_violations(tmp_path):
 
 
 @pytest.mark.long
-def test_unfenced_writer_fails_campaign_without_triggers(tmp_path):
+def test_campaign_detects_unfenced_writer_if_triggers_are_disabled(tmp_path):
     options = ["--stores", "postgres", "--programs", "rogue", "--faults", "overtaken-programs", "--drop-triggers"]
     result = campaign(tmp_path, "--minutes", "0.25", "--workers", "1", *options)
     assert result.returncode == 1, result.stdout + result.stderr

@@ -35,7 +35,7 @@ def test_write_after_newer_claim_counts_as_stale() -> None:
     assert len(metrics(builder).stale) == 1
 
 
-def test_control_store_loss_is_counted_but_not_violation() -> None:
+def test_data_loss_in_unfenced_store_is_not_counted_as_violation() -> None:
     builder = HistoryBuilder()
     assert metrics(builder).void
     record_stale_overwrite(builder)

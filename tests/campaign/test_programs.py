@@ -27,7 +27,7 @@ def kinds(records, entries):
         (SystemExit(), {1, 2}),
     ],
 )
-def test_attempt_outcome_determines_allowed_entry_count(tmp_path, error, allowed):
+def test_ledger_entry_count_must_match_attempt_outcome(tmp_path, error, allowed):
     journal = Journal(tmp_path, "pool")
     journal.create()
     for failure in (None, error):
@@ -75,7 +75,7 @@ def test_balances_must_match_total_and_postings(changes, token, expected):
     assert [violation.partition(":")[0] for violation in audit_books(Books(balances, postings))] == expected
 
 
-def test_attempt_is_overtaken_only_after_newer_write():
+def test_attempt_counts_as_overtaken_if_newer_holder_wrote_first():
     late, newer = Record("a", "rejected", 7), Record("b", "acknowledged", 8)
     assert Audit.of([newer, late], []).overtaken == 1
     assert Audit.of([late, newer], []).overtaken == 0

@@ -27,7 +27,7 @@ def test_extra_random_draws_do_not_affect_later_faults() -> None:
     assert greedy == first(40, "a")
 
 
-def test_each_round_is_permutation_of_fault_list() -> None:
+def test_schedule_covers_whole_fault_list_before_repeating() -> None:
     kinds = [kind for kind, _ in first(40, "a")]
     for start in range(0, 40, len(KINDS)):
         assert Counter(kinds[start : start + len(KINDS)]) == Counter(KINDS)

@@ -11,7 +11,7 @@ def results(folder):
     return Results(RunInfo({}), SimpleNamespace(void=False, violations=[]), tally=_tally.Tally.load(folder))
 
 
-def test_zero_counter_makes_run_inconclusive(tmp_path):
+def test_run_is_inconclusive_if_required_counter_stays_zero(tmp_path):
     Journal(tmp_path, "orders").create()
     _tally.add(tmp_path, "retired marks", 0)
     assert results(tmp_path).void

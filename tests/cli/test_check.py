@@ -80,7 +80,7 @@ def test_healthy_setup_passes_without_side_effects(
 
 
 @pytest.mark.parametrize(("others", "missing"), [([], "READ"), ([make_acl("world", "anyone", read=True)], "CREATE")])
-def test_missing_permission_is_named_without_credentials(
+def test_check_without_credentials_reports_missing_permission(
     zkfence_ensemble: LocalEnsemble, make_namespace: Callable[..., str], others: list[ACL], missing: str
 ) -> None:
     report = check("--zk", zkfence_ensemble.hosts, "--namespace", make_namespace(*others))
@@ -98,7 +98,7 @@ def test_world_writable_namespace_warns(
     assert "acl=" in report.describe("access")
 
 
-def test_missing_chroot_fails_but_missing_namespace_passes(
+def test_check_fails_for_missing_chroot_but_not_missing_namespace(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     hosts = zkfence_ensemble.hosts + zkfence_namespace
@@ -124,7 +124,7 @@ def test_clock_skew_warns(zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.M
     assert (report.status, "warning the local clock is 7200 s behind" in report.describe("clocks")) == (0, True)
 
 
-def test_unreachable_servers_only_warn_if_others_respond(
+def test_unreachable_server_is_only_warning_if_others_respond(
     zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_getaddrinfo = socket.getaddrinfo
@@ -163,7 +163,7 @@ def test_server_reachable_on_one_of_its_addresses_is_healthy(
     assert "1 of 1 servers" in report.describe("quorum")
 
 
-def test_lost_quorum_fails() -> None:
+def test_check_fails_without_quorum() -> None:
     with LocalEnsemble(2) as ensemble:
         hanging = ensemble.leader()
         (left,) = ensemble.followers()
@@ -181,12 +181,14 @@ def another_ensemble() -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
-def test_servers_of_different_ensembles_fail(zkfence_ensemble: LocalEnsemble, another_ensemble: LocalEnsemble) -> None:
+def test_check_fails_if_servers_belong_to_different_ensembles(
+    zkfence_ensemble: LocalEnsemble, another_ensemble: LocalEnsemble
+) -> None:
     report = check("--zk", f"{zkfence_ensemble.hosts},{another_ensemble.hosts}")
     assert (report.status, "separate ensembles" in report.describe("quorum")) == (1, True)
 
 
-def test_connection_limit_warns_if_server_reports_it(another_ensemble: LocalEnsemble) -> None:
+def test_check_warns_near_server_connection_limit(another_ensemble: LocalEnsemble) -> None:
     hosts, (node,) = another_ensemble.hosts, another_ensemble.nodes
     with ExitStack() as clients:
         for _ in range(8):
@@ -202,7 +204,7 @@ def test_connection_limit_warns_if_server_reports_it(another_ensemble: LocalEnse
     assert (report.status, "unknown" in report.describe("connections")) == (0, True)
 
 
-def test_missing_or_hung_store_fails(zkfence_ensemble: LocalEnsemble, tmp_path: Path) -> None:
+def test_check_fails_for_missing_or_hung_store(zkfence_ensemble: LocalEnsemble, tmp_path: Path) -> None:
     report = check("--zk", zkfence_ensemble.hosts, str(tmp_path / "misspelt"))
     assert (report.status, "does not exist" in report.describe("store")) == (1, True)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -226,7 +228,7 @@ def test_invalid_arguments_are_usage_errors(zkfence_ensemble: LocalEnsemble) -> 
 
 @pytest.mark.parametrize("node", ["epoch", "locks/report-7", "locks/report-7/1"])
 @pytest.mark.parametrize("extra", [make_acl("world", "anyone", all=True), make_digest_acl("guest", "pw", read=True)])
-def test_node_with_wider_acl_than_namespace_warns(zkfence_ensemble, zkfence_zk, make_namespace, node, extra):
+def test_check_warns_if_node_acl_is_wider_than_namespace_acl(zkfence_ensemble, zkfence_zk, make_namespace, node, extra):
     namespace = make_namespace()
     zkfence_zk.set_acls(f"{namespace}/{node}", [WORKERS, extra])
     report = check("--zk", zkfence_ensemble.hosts, "--namespace", namespace, "--zk-auth", "digest:worker:s3cret")
@@ -236,7 +238,7 @@ def test_node_with_wider_acl_than_namespace_warns(zkfence_ensemble, zkfence_zk, 
     assert WORKERS.id.id not in report.text
 
 
-def test_session_timeout_shorter_than_failover_warns():
+def test_check_warns_if_session_timeout_is_shorter_than_failover():
     with LocalEnsemble(2, durable=False, tick_time=2, sync_limit=5) as ensemble:
         short, long = (check("--zk", ensemble.hosts, f"--session-timeout={seconds}") for seconds in (10, 30))
     assert short.status == 0
@@ -246,7 +248,7 @@ def test_session_timeout_shorter_than_failover_warns():
     assert "tick" not in short.findings
 
 
-def test_tick_time_too_long_for_lease_warns():
+def test_check_warns_if_tick_time_is_too_long_for_lease():
     with LocalEnsemble(durable=False, tick_time=7, config={"minSessionTimeout": 1000}) as ensemble:
         for session_timeout, limit in ((10, 5000), (30, 6000)):
             found = check("--zk", ensemble.hosts, f"--session-timeout={session_timeout}")
@@ -258,7 +260,7 @@ def test_tick_time_too_long_for_lease_warns():
 @pytest.mark.parametrize(
     ("granted", "missing"), [("drw", "CREATE"), ("crw", "DELETE"), ("cdr", "WRITE"), ("cdw", "READ")]
 )
-def test_acl_that_makes_new_locks_unusable_fails(
+def test_check_fails_if_acl_makes_new_locks_unusable(
     zkfence_ensemble, zkfence_zk, zkfence_namespace, source, granted, missing
 ):
     acl = f"world:anyone:{granted}"
@@ -270,7 +272,7 @@ def test_acl_that_makes_new_locks_unusable_fails(
     zkfence_zk.delete(zkfence_namespace)  # fails if the check left a node behind
 
 
-def test_uninheritable_acl_fails_unless_configured(zkfence_ensemble, make_namespace):
+def test_check_requires_acl_option_if_acl_cannot_be_inherited(zkfence_ensemble, make_namespace):
     others = [make_digest_acl(user, "pw", create=True, delete=True, read=True, write=True) for user in "ab"]
     flags = "--zk", zkfence_ensemble.hosts, "--namespace", make_namespace(*others), "--zk-auth", "digest:a:pw"
     assert check(*flags).status == 1

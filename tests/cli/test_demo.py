@@ -57,11 +57,11 @@ class TestOnFilesAsJson:
     def test_leaves_no_processes_or_files(self, on_files: Demo) -> None:
         assert on_files.leftovers() == []
 
-    def test_unfenced_act_loses_acknowledged_update(self, acts: Acts) -> None:
+    def test_unfenced_scenario_loses_acknowledged_update(self, acts: Acts) -> None:
         act = acts["1"]
         assert (act["late_write"], act["report"], act["lost"]) == ("accepted", [A1], [B1])
 
-    def test_fenced_act_rejects_late_write(self, acts: Acts) -> None:
+    def test_fenced_scenario_rejects_late_write(self, acts: Acts) -> None:
         act = acts["2"]
         assert (act["late_write"], act["report"], act["lost"], act["refused"]) == ("refused", [B1], [], [A1])
 
@@ -70,7 +70,7 @@ class TestOnFilesAsJson:
         assert (act["late_write"], act["report"], act["lost"]) == ("accepted", [A1, B1], [A2])
         assert all("mark" in event for event in events(act, "wrote"))
 
-    def test_claim_before_read_loses_no_update(self, acts: Acts) -> None:
+    def test_claiming_before_reading_prevents_lost_update(self, acts: Acts) -> None:
         act = acts["3b"]
         assert (act["late_write"], act["report"], act["lost"], act["refused"]) == ("refused", [A1, B1], [], [A2])
 
@@ -83,7 +83,7 @@ class TestOnFilesAsJson:
         assert b in refusal["error"]
         assert (refusal["token_dotted"], refusal["mark_dotted"]) == (a, b)
 
-    def test_tokens_increase_across_acts(self, report: JsonObject) -> None:
+    def test_tokens_increase_across_scenarios(self, report: JsonObject) -> None:
         tokens = [Token.parse(event["token"]) for act in report["acts"] for event in events(act, "granted")]
         assert len(tokens) == 8
         assert tokens == sorted(set(tokens))
@@ -98,7 +98,7 @@ class TestOnFilesAsJson:
                 < seen.index(("resumed", "A"))
             )
 
-    def test_act_3_resumes_stale_worker_between_read_and_write(self, acts: Acts) -> None:
+    def test_stale_worker_resumes_between_read_and_write_of_new_holder(self, acts: Acts) -> None:
         for number in ("3a", "3b"):
             seen = [(event["what"], event["worker"]) for event in acts[number]["events"]]
             assert seen.index(("read", "B")) < seen.index(("resumed", "A")) < seen.index(("wrote", "B"))
@@ -124,7 +124,7 @@ class TestOnRedisAsPlainText:
         assert all(character.isprintable() for character in text.replace("\n", ""))
         assert on_redis.errors == ""
 
-    def test_prints_every_act_and_its_result(self, on_redis: Demo) -> None:
+    def test_prints_every_scenario_and_its_result(self, on_redis: Demo) -> None:
         text = on_redis.output.decode()
         places = [text.index(f"Act {number}: ") for number in ("1", "2", "3a", "3b")]
         assert places == sorted(places)
@@ -155,9 +155,9 @@ def broken(on_broken_store: Demo) -> Acts:
 
 @pytest.mark.long
 class TestOnABrokenStore:
-    """The demo must judge each act by the store's contents, not by the store's responses."""
+    """The demo must check each scenario's result against the store's contents, not against the store's responses."""
 
-    def test_unaffected_acts_pass(self, broken: Acts) -> None:
+    def test_scenarios_unaffected_by_store_bugs_still_pass(self, broken: Acts) -> None:
         assert [number for number in broken if broken[number]["as_told"]] == ["1", "3a"]
 
     def test_accepted_stale_write_is_detected(self, broken: Acts) -> None:
@@ -167,7 +167,7 @@ class TestOnABrokenStore:
         assert broken["3b"]["late_write"] == "refused"
         assert broken["3b"]["lost"] == [B1]
 
-    def test_kept_directory_matches_reported_contents(self, on_broken_store: Demo, broken: Acts) -> None:
+    def test_files_left_for_inspection_match_reported_contents(self, on_broken_store: Demo, broken: Acts) -> None:
         (directory,) = on_broken_store.leftovers()
         assert isinstance(directory, Path)
         assert on_broken_store.errors == f"The reports are in {directory}\n"

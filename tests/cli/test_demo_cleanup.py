@@ -46,7 +46,7 @@ class TestCtrlC:
 
 
 class TestSigterm:
-    def test_cleans_up_external_servers(
+    def test_demo_removes_its_data_from_external_servers(
         self, start_demo: StartDemo, zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_redis: LocalRedis
     ) -> None:
         nodes = set(zkfence_zk.get_children("/"))
@@ -76,7 +76,7 @@ def test_zookeeper_credentials_are_read_from_environment(
 
 
 class TestSigkill:
-    def test_paused_worker_is_terminated(self, start_demo: StartDemo) -> None:
+    def test_paused_worker_is_terminated_when_demo_is_killed(self, start_demo: StartDemo) -> None:
         demo = start_demo()
         demo.read_until(PAUSED)
         demo.process.kill()

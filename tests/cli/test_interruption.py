@@ -62,7 +62,7 @@ def swallow() -> None:
 
 
 @pytest.mark.parametrize("library", [raise_another_error, swallow_and_sleep, swallow])
-def test_signal_survives_library_catching_base_exception(library: Callable[[], None]) -> None:
+def test_interrupt_is_raised_even_if_library_catches_base_exception(library: Callable[[], None]) -> None:
     with Interruption() as interruption, pytest.raises(Interrupted), interruption.waiting("it", 60):
         library()
 

@@ -1,4 +1,4 @@
-"""`zkfence namespace id`."""
+"""Tests for `zkfence namespace id`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def namespace_id(ensemble, namespace):
     return CliRunner().invoke(app, ["namespace", "id", "--zk", ensemble.hosts, "--namespace", namespace])
 
 
-def test_prints_id_used_in_stamps(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+def test_prints_namespace_id_that_stamps_contain(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     with FencedLock(zkfence_zk, "report", namespace=zkfence_namespace) as grant:
         stamp = grant.delegate()
 

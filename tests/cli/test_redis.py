@@ -62,7 +62,7 @@ def test_printed_library_works_without_python_client(client: redis.Redis) -> Non
     assert run("redis", "deploy").status == 2
 
 
-def test_deploy_keeps_newer_library(client: redis.Redis, url: str) -> None:
+def test_deploy_does_not_replace_newer_library_version(client: redis.Redis, url: str) -> None:
     newer = run("redis", "deploy", "--print").stdout.replace("-- revision ", "-- revision 9", 1)
     client.execute_command("FUNCTION", "LOAD", "REPLACE", newer)
     assert "newer than this one" in run("redis", "deploy", url).stdout

@@ -179,7 +179,7 @@ def test_epoch_raise_requires_confirmation(
     assert epoch(zkfence_zk, namespace) == 7
 
 
-def test_remaining_holder_is_reported_with_status_3(
+def test_repair_exits_with_status_3_if_lock_is_still_held(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str
 ) -> None:
     with FencedLock(zkfence_zk, "a", namespace=namespace) as grant:
@@ -212,7 +212,7 @@ def test_remaining_holder_is_reported_with_status_3(
         ("namespace adopt --id a/b --above 7.0", "not a namespace id"),
     ],
 )
-def test_harmful_repair_is_rejected_despite_yes(
+def test_unsafe_repair_is_rejected_even_with_yes_flag(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str, command: str, message: str
 ) -> None:
     result = invoke(zkfence_ensemble, namespace, f"{command} --yes")
@@ -235,7 +235,9 @@ def test_missing_hosts_error_names_option() -> None:
     assert "--zk" in result.stderr
 
 
-def test_missing_namespace_suggests_adopt(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_missing_namespace_error_suggests_adopt_command(
+    zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
+) -> None:
     result = invoke(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
     assert result.exit_code == 1
     assert "namespace adopt" in result.stderr

@@ -179,7 +179,7 @@ def test_temporary_lock_is_removed_after_command(zkfence_ensemble, zkfence_zk, z
     eventually(lambda: not zkfence_zk.get_children(f"{zkfence_namespace}/locks"), "the lock is removed")
 
 
-def test_nested_semaphore_runs_deadlock_only_with_all_permits(zkfence_ensemble, zkfence_namespace):
+def test_nested_run_reports_deadlock_only_if_parents_hold_all_permits(zkfence_ensemble, zkfence_namespace):
     options = ("--namespace", zkfence_namespace, "--permits", "2")
     again = (ZKFENCE, "run", "a", *options, "--")
     nested = (*again, "sh", "-c", 'echo second; "$@"', "sh", *again, "echo", "third")
@@ -404,7 +404,7 @@ def test_signals_are_forwarded_without_stopping_restart_loop(start, lock, zkfenc
     assert "ready\n" in iter(run.line, "")
 
 
-def test_signal_main_only_spares_workers_and_skips_minimum_hold(start):
+def test_signal_main_only_option_does_not_signal_child_processes(start):
     run = start("--signal-main-only", "--restart", "--hold-at-least", "1h", command=(sys.executable, "-c", SERVICE))
     assert run.line() == "ready\n"
     run.process.send_signal(signal.SIGHUP)
@@ -413,14 +413,14 @@ def test_signal_main_only_spares_workers_and_skips_minimum_hold(start):
     assert run.wait() == (0, "", "")
 
 
-def test_fatal_sighup_stops_restart_loop(start):
+def test_command_killed_by_sighup_is_not_restarted(start):
     run = start("--restart", command=("sh", "-c", "echo; exec sleep 1000"))
     assert run.line()
     run.process.send_signal(signal.SIGHUP)
     assert run.wait() == (128 + signal.SIGHUP, "", "")
 
 
-def test_suspended_waiter_neither_runs_nor_blocks_others(start, lock):
+def test_suspended_waiter_does_not_run_command_or_block_queue(start, lock):
     with lock:
         run = start(command=("sh", "-c", 'echo "$ZKFENCE_TOKEN"; exec sleep 1000'))
         eventually(lambda: len(lock.contenders()) == 2, "the run is queued")
@@ -445,7 +445,7 @@ def test_lingering_background_process_is_terminated_and_reported(start):
 
 
 @pytest.mark.parametrize("status", [123, 143])
-def test_interrupted_background_writer_gives_failure_status(status, start, zkfence_zk, zkfence_namespace):
+def test_exit_status_is_nonzero_if_background_process_is_interrupted(status, start, zkfence_zk, zkfence_namespace):
     run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo; sleep 1000) &"))
     assert run.line()
     if status == 123:
@@ -455,13 +455,13 @@ def test_interrupted_background_writer_gives_failure_status(status, start, zkfen
     assert run.wait()[0] == status
 
 
-def test_denied_release_preserves_exit_status_and_frees_lock(start, lock):
+def test_access_denied_on_release_preserves_exit_status_and_frees_lock(start, lock):
     status, _, errors = start("--acl", "world:anyone:crwa", command=("sh", "-c", "exit 3")).wait()
     assert (status, "AccessDenied" in errors, "Traceback" in errors) == (3, True, False)
     assert lock.contenders() == []
 
 
-def test_closed_descriptors_stay_closed(zkfence_ensemble, zkfence_namespace):
+def test_closed_standard_streams_stay_closed_in_command(zkfence_ensemble, zkfence_namespace):
     check = "for fd in 0 1 2; do [ -e /proc/$$/fd/$fd ] && exit 9; done; exit 3"
     run = [ZKFENCE, "run", "a", "--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace, "--"]
     for command, status in [(["sh", "-c", check], 3), (["no-such-command"], 127)]:
@@ -476,7 +476,7 @@ def test_reader_gets_eof_when_command_closes_stdout(start):
 
 
 @pytest.mark.parametrize("ended_by", ["time", "signal", "loss"])
-def test_minimum_hold_preserves_exit_status(ended_by, start, lock, zkfence_zk):
+def test_hold_at_least_option_preserves_exit_status(ended_by, start, lock, zkfence_zk):
     run = start("--hold-at-least", "300ms" if ended_by == "time" else "1h", command=("sh", "-c", "echo $$; exit 7"))
     command = Path("/proc", run.line().strip())
     eventually(lambda: not command.exists(), "the command has exited")
@@ -508,6 +508,6 @@ def test_exported_store_url_has_absolute_paths(monkeypatch):
     assert absolute(url.format("")) == url.format("/usr/")
 
 
-def test_misspelled_store_is_not_created(start, tmp_path):
+def test_nonexistent_store_is_rejected_and_not_created(start, tmp_path):
     assert start("--store", str(tmp_path / "typo.db"), command=("true",)).wait()[0] == 125
     assert list(tmp_path.iterdir()) == []

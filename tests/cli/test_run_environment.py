@@ -39,7 +39,7 @@ socket.socket(fileno=3).accept()[0].sendall(b"served")
 """
 
 
-def test_standby_pings_watchdog_and_restarts_inherit_socket(zkfence_memory, tmp_path) -> None:
+def test_watchdog_is_pinged_in_standby_and_socket_survives_restarts(zkfence_memory, tmp_path) -> None:
     systemd = ["sh", "-c", 'LISTEN_FDS=1 LISTEN_PID=$$ WATCHDOG_PID=$$ exec "$@" 3<&0 </dev/null', "sh"]
     run = [ZKFENCE, "run", "job", "--zk", zkfence_memory.hosts, "--restart", "--", sys.executable, "-c", _SERVICE]
     variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "40000", "LISTEN_PIDFDID": "7"}

@@ -123,7 +123,7 @@ with zkfence.connect(sys.argv[1], session_timeout=4) as zk, zkfence.FencedLock(z
 """
 
 
-def test_check_lease_rejects_expired_holder(
+def test_check_lease_option_rejects_holder_with_expired_session(
     files: list[str], zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     zookeeper = ("--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace)
@@ -216,7 +216,7 @@ def _locked(lock: Path) -> Iterator[None]:
         yield
 
 
-def test_tls_gateway_requires_key(files: list[str], tmp_path: Path) -> None:
+def test_tls_gateway_rejects_client_without_key(files: list[str], tmp_path: Path) -> None:
     authority, certificate, trusting = trustme.CA(), tmp_path / "gateway.pem", ssl.create_default_context()
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
     authority.configure_trust(trusting)
@@ -229,7 +229,7 @@ def test_tls_gateway_requires_key(files: list[str], tmp_path: Path) -> None:
             stranger.claim("r", Grant(8))
 
 
-def test_renewed_certificate_and_key_need_no_restart(files: list[str], tmp_path: Path) -> None:
+def test_renewed_certificate_and_key_are_used_without_restart(files: list[str], tmp_path: Path) -> None:
     certificate, key = tmp_path / "gateway.pem", tmp_path / "key"
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
     key.write_text("first")
@@ -248,7 +248,7 @@ def startup_error(*arguments: str, **environment: str) -> str:
     return str(result.output)
 
 
-def test_public_address_requires_key(files: list[str]) -> None:
+def test_listening_on_public_address_requires_gateway_key(files: list[str]) -> None:
     for address in ("0.0.0.0:0", "[::]:0"):
         assert "ZKFENCE_GATEWAY_KEY" in startup_error(*files, "--listen", address)
     assert "printable ASCII" in startup_error(*files, "--listen", "0.0.0.0:0", ZKFENCE_GATEWAY_KEY="two words")

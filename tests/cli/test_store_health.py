@@ -130,7 +130,7 @@ def test_gateway_is_unhealthy_while_redis_is_replica(server: LocalRedis, closed_
         eventually(lambda: run("check", url).status == 0, "it has recovered")
 
 
-def test_check_covers_gateway_key_and_lease_validation() -> None:
+def test_check_reports_gateway_key_tls_and_zookeeper_errors() -> None:
     def unreachable(_: object) -> bool:
         raise TimeoutError("ZooKeeper is down")
 
@@ -162,7 +162,7 @@ def test_check_reports_missing_postgres_privilege(zkfence_postgres: LocalPostgre
             assert "permission denied" in failure(*check)
 
 
-def test_check_reports_missing_mysql_privilege_or_read_only(zkfence_mariadb: LocalMariaDB) -> None:
+def test_check_reports_missing_mysql_privilege_or_read_only_server(zkfence_mariadb: LocalMariaDB) -> None:
     url = f"mysql://probe:pw@127.0.0.1:{zkfence_mariadb.port}/probed"
     with zkfence_mariadb.connect() as connection, connection.cursor() as admin:
         admin.execute("CREATE DATABASE probed")

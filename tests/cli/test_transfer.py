@@ -60,14 +60,14 @@ def test_script_writes_and_reads_under_lock(shell, zookeeper):
         ("zkfence get >/dev/full", 1),
     ],
 )
-def test_failure_sets_exit_status_and_keeps_data(shell, store, tmp_path, script, status):
+def test_failed_transfer_sets_exit_status_and_leaves_data_unchanged(shell, store, tmp_path, script, status):
     done = shell(script)
     assert (done.returncode, (tmp_path / "r").read_bytes()) == (status, b"old")
     assert b"Traceback" not in done.stderr
     assert not list(tmp_path.rglob("*.stage"))
 
 
-def test_dataset_is_read_by_path(shell, store):
+def test_get_with_path_option_prints_dataset_directory(shell, store):
     with store.claim_dataset("sales", Grant(5)).stage() as stage:
         Path(stage.path, "a").write_text("data")
     assert shell('zkfence get sales || cat "$(zkfence get sales --path)/a"').stdout == b"data"
@@ -85,7 +85,7 @@ def test_root_reads_other_users_store_without_creating_files(shell, store, tmp_p
     assert (done.returncode, done.stdout[:6], sorted(tmp_path.rglob("*"))) == (0, b"oldold", before)
 
 
-def test_file_path_stays_valid_after_next_write(shell, store):
+def test_path_printed_by_get_stays_valid_after_next_write(shell, store):
     assert shell('path=$(zkfence get --path) && zkfence put -- echo new && cat "$path"').stdout == b"old"
 
 

@@ -25,7 +25,7 @@ def test_installed_kazoo_is_compatible() -> None:
     assert incompatibilities() == []
 
 
-def test_known_kazoo_versions() -> None:
+def test_only_kazoo_2_11_is_listed_as_known_version() -> None:
     assert KNOWN_VERSIONS == ("2.11",)
 
 
@@ -41,7 +41,7 @@ def test_known_version_is_compatible(monkeypatch: pytest.MonkeyPatch, version: s
     assert incompatibilities() == []
 
 
-def test_changed_loop_method_selects_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_changed_kazoo_methods_are_reported_as_incompatibilities(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ConnectionHandler, "_read_socket", lambda self, timeout: None)
     monkeypatch.delattr(ConnectionHandler, "_send_ping")
     check_kazoo()
@@ -59,13 +59,13 @@ def test_missing_attribute_error_names_version_to_install(name):
     assert "pip install 'kazoo==2.11.*'" in error.splitlines()[-1]
 
 
-def test_kazoo_that_keeps_fired_watches_is_rejected(monkeypatch):
+def test_kazoo_version_that_does_not_remove_fired_watches_is_rejected(monkeypatch):
     monkeypatch.setattr(ConnectionHandler, "_read_watch_event", lambda self, buffer, offset: None)
     with pytest.raises(ImportError, match="fired watches"):
         check_kazoo()
 
 
-def test_locks_work_with_unknown_version(monkeypatch, connect, zkfence_namespace):
+def test_locks_work_with_unknown_kazoo_version(monkeypatch, connect, zkfence_namespace):
     monkeypatch.setattr(kazoo, "__version__", "2.12.0")
     first, second = (FencedLock(connect(session_timeout=30), "a", namespace=zkfence_namespace) for _ in range(2))
     assert not first._session.client._has_own_loop
@@ -110,8 +110,10 @@ def test_only_client_package_uses_private_kazoo_attributes():
 
 
 def test_kazoo_loop_calls_select_before_read() -> None:
-    """`BatchingConnection` takes over in the first iteration of kazoo's loop, because its socket reports itself
-    readable. It does not return until the session is closed.
+    """`BatchingConnection` relies on this call order to replace kazoo's loop.
+
+    Its socket reports itself readable, so kazoo calls it in the first iteration. That call does not return until the
+    session is closed.
     """
     names = ConnectionHandler._connect_attempt.__code__.co_names
     order = ["_connect", "reset", "select", "_read_socket", "CLOSE_RESPONSE", "_send_request", "_send_ping"]

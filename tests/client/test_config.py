@@ -55,7 +55,7 @@ def test_locks_and_commands_share_environment_settings(make, zkfence_namespace):
         assert len(json.loads(invoke("locks show job --json").stdout)["contenders"]) == 1
 
 
-def test_asyncio_and_lease_checks_use_environment(zkfence_namespace):
+def test_asyncio_locks_and_is_current_use_environment_settings(zkfence_namespace):
     async def main():
         async with zkfence.aio.connect() as zk, zkfence.aio.FencedLock(zk, "job") as grant:
             assert zk.negotiated_timeout == 30
@@ -178,7 +178,7 @@ def test_repr_hides_secrets():
     assert "worker" not in repr(load({}, environment=True))
 
 
-def test_child_of_run_gets_same_configuration():
+def test_command_started_by_run_inherits_configuration():
     program = "from zkfence._config._settings import load; print(load({}, environment=True))"
     command = [Path(sys.executable).with_name("zkfence"), "run", "job", "--", sys.executable, "-c", program]
     assert subprocess.check_output(command, text=True).strip() == repr(load({}, environment=True))

@@ -92,7 +92,7 @@ def test_timeout_of_wrong_type_is_rejected(name: str, value: Any) -> None:
     ("kazoo_name", "zkfence_name"),
     [("use_ssl", "tls"), ("verify_certs", "verify"), ("auth_data", "auth"), ("timeout", "session_")],
 )
-def test_kazoo_argument_names_suggest_replacement(kazoo_name: str, zkfence_name: str) -> None:
+def test_kazoo_argument_name_error_suggests_replacement(kazoo_name: str, zkfence_name: str) -> None:
     with pytest.raises(TypeError, match=f"takes {zkfence_name}"):
         zkfence.connect("zk1", **{kazoo_name: 1})
 

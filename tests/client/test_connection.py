@@ -96,7 +96,7 @@ def in_thread(function: Callable[[], object]) -> None:
     assert not thread.is_alive()
 
 
-def test_only_non_main_threads_send_directly(zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_non_main_threads_write_to_socket_directly(zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     senders: set[threading.Thread] = set()
     enqueue = BatchingConnection._enqueue
 
@@ -405,7 +405,7 @@ def test_add_auth_applies_to_running_client(connect: Connect, zk: zkfence.Client
     assert connect(auth=[("digest", "anna:secret")]).get(zkfence_namespace)[0] == b""
 
 
-def test_add_auth_does_not_mismatch_pending_responses(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_add_auth_keeps_pending_responses_matched_to_requests(zk: zkfence.Client, zkfence_namespace: str) -> None:
     """The server responds to an auth request immediately, ahead of writes that were sent earlier."""
     zk.create(zkfence_namespace)
     session = zk.client_id

@@ -63,7 +63,8 @@ def test_read_only_client_switches_to_writable_server(
     for node in others:
         node.pause()
     configuration = cut_off.folder / "zoo.cfg"
-    # Isolate the server with unused peer addresses. (If it had served the ensemble, it would refuse sessions.)
+    # Isolate the server by giving it unused peer addresses. (A server that was once in the quorum would reject
+    # sessions.)
     configuration.write_text(re.sub(r"(?m)^(server\.\d+=)127\.0\.0\.1", r"\g<1>127.0.0.2", configuration.read_text()))
     cut_off.restart()
     with zkfence.connect(ensemble.hosts, session_timeout=6.0, read_only=True, randomize_hosts=False) as reader:

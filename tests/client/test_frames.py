@@ -32,7 +32,7 @@ def test_framing_is_independent_of_chunk_boundaries(messages: list[bytes], rng: 
     assert found == messages
 
 
-def test_large_message_is_assembled_once() -> None:
+def test_large_message_is_buffered_until_complete() -> None:
     message = bytes(4_000_000)
     stream = stream_of([message])
     frames = FrameDecoder()

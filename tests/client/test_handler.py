@@ -99,7 +99,7 @@ def test_idle_session_is_kept_alive(connect: Connect) -> None:
     assert client.client_id == session
 
 
-def test_many_requests_can_queue_and_stop_is_fast(killable: LocalEnsemble, connect: Connect) -> None:
+def test_paused_server_blocks_neither_async_requests_nor_stop(killable: LocalEnsemble, connect: Connect) -> None:
     client = connect(killable.hosts, session_timeout=30.0)
     killable.nodes[0].pause()
     responses = [client.exists_async("/") for _ in range(3000)]

@@ -34,7 +34,7 @@ Connect = Callable[..., zkfence.Client]
 
 @pytest.fixture
 def proxy(killable: LocalEnsemble) -> Iterator[Proxy]:
-    """Yield a proxy that can keep clients off a starting server, which may leave a connection hanging."""
+    """Yield a proxy that can block clients while a server starts, because connecting at that time may hang."""
     with Proxy(killable.hosts) as proxy:
         yield proxy
 
@@ -172,7 +172,7 @@ def test_single_dropped_handshake_does_not_end_session(connect: Connect, monkeyp
     assert client.client_id == session
 
 
-def test_plain_kazoo_client_logs_restart_advice(
+def test_restart_advice_is_logged_for_plain_kazoo_client_after_data_loss(
     killable: LocalEnsemble, proxy: Proxy, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = KazooClient(proxy.address, timeout=0.5, connection_retry={"max_tries": -1, "max_delay": 0.2})

@@ -64,7 +64,7 @@ def test_wait_and_get_time_out(handler: Handler) -> None:
     assert result.get() == 1
 
 
-def test_value_set_just_before_waiter_registers_is_seen(handler: Handler) -> None:
+def test_result_set_just_before_wait_is_not_missed(handler: Handler) -> None:
     result = handler.async_result()
 
     class Waiters(deque[Any]):
@@ -126,7 +126,9 @@ def test_internal_callback_runs_inline(handler: Handler) -> None:
     assert called == [threading.current_thread()]
 
 
-def test_failing_callback_after_stop_does_not_skip_others(handler: Handler, caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_callback_does_not_skip_others_after_handler_stops(
+    handler: Handler, caplog: pytest.LogCaptureFixture
+) -> None:
     handler.stop()
     result = handler.async_result()
     called = []

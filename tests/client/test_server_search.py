@@ -20,12 +20,12 @@ from zkfence.testing import LocalEnsemble
 
 @pytest.fixture
 def short_attempt_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten the per-server timeout of the first round of connection attempts."""
+    """Shorten the per-server connection timeout for the first pass through the server list."""
     monkeypatch.setattr(_server_search, "_INITIAL_TIMEOUT", 0.3)
 
 
 @pytest.mark.parametrize("named", ["each by its own name", "all by one name"])
-def test_session_survives_reconnect_past_unresponsive_servers(
+def test_session_survives_reconnect_when_some_servers_are_unresponsive(
     zkfence_ensemble: LocalEnsemble,
     connect: Callable[..., zkfence.Client],
     blackhole: str,
@@ -114,7 +114,8 @@ def test_grant_survives_hung_server(
     zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(PingTimer, "timed_out", lambda *_: False)  # the ping timeout can be too slow to save a lease
+    # Disable the ping timeout, because it can fire too late to prevent the lease from expiring.
+    monkeypatch.setattr(PingTimer, "timed_out", lambda *_: False)
     with Proxy(zkfence_ensemble.hosts) as mine:
         hosts = f"{mine.address},{zkfence_ensemble.hosts}"
         client = connect(hosts, session_timeout=8.0, randomize_hosts=False)
@@ -127,7 +128,7 @@ def test_grant_survives_hung_server(
             grant.check()
 
 
-def test_lock_holder_uses_shorter_attempt_timeout(
+def test_connection_attempt_timeout_is_shorter_while_lock_is_held(
     zkfence_ensemble, connect, hung_server, zkfence_namespace, monkeypatch
 ):
     client = connect(f"{zkfence_ensemble.hosts},{hung_server}", session_timeout=12.0, randomize_hosts=False)

@@ -52,7 +52,7 @@ def test_partial_writes_preserve_order(pair: tuple[BufferedSocket, socket.socket
     assert sock.wants == select.POLLIN
 
 
-def test_recv_reads_ahead(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_recv_buffers_extra_bytes(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, server = pair
     server.sendall(b"abcdef")
     assert sock.pending() == 0
@@ -75,7 +75,7 @@ def test_receive_returns_buffered_data_first(pair: tuple[BufferedSocket, socket.
     assert sock.receive() == b""
 
 
-def test_announce_makes_socket_readable_once(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_announce_marks_socket_readable_until_next_receive(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, _ = pair
     sock.announce()
     assert sock.has_input

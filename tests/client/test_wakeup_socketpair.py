@@ -78,7 +78,7 @@ class Interleaved(deque[int]):
         return seen
 
 
-def test_sleep_starting_during_send_is_interrupted(wakeup: WakeupSocketpair) -> None:
+def test_wakeup_is_delivered_if_thread_starts_sleeping_during_send(wakeup: WakeupSocketpair) -> None:
     wakeup._wakeups = Interleaved(before_extend=wakeup.begin_sleep)
     wakeup.send(b"\0")
     assert select.select([wakeup], [], [], 0)[0]

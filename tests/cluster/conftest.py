@@ -43,7 +43,10 @@ def build(image: str) -> str:
 
 @pytest.fixture(scope="session")
 def image() -> Callable[[str], str]:
-    """A function that builds an image with build.sh and returns its ID. Another checkout could reassign its tag."""
+    """Return a function that builds an image with build.sh and returns the image ID.
+
+    Tests use the ID because a build in another checkout could reassign the tag.
+    """
     return build
 
 

@@ -54,7 +54,7 @@ def log_line_after_pause(playground: Playground) -> str:
     return log(worker).removeprefix(before).splitlines()[0]
 
 
-def test_stale_write_of_paused_worker_is_rejected_and_alerted(playground: Playground) -> None:
+def test_stale_write_of_paused_worker_is_rejected_and_triggers_alert(playground: Playground) -> None:
     while "REFUSED: 'report': token" not in (line := log_line_after_pause(playground)):
         assert "LockLost" in line  # the worker detected the loss before sending its write
     playground.check_report()

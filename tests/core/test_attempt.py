@@ -53,7 +53,7 @@ def each_interrupted(begin: Callable[[], tuple[Attempt, Callable[[], object]]]) 
 
 
 def is_found(one: Attempt, node: str) -> bool:
-    """Return whether the attempt records the node, or else makes `leave_all` search for it by GUID."""
+    """Return whether `leave_all` can find the node, either by its recorded path or by searching for its GUID."""
     if one.path == node:
         return (one.state, one.czxid, one.session_id) == (AttemptState.QUEUED, NEW, SessionView.session_id)
     return one.state is AttemptState.CREATING or one.lost_creates

@@ -31,7 +31,7 @@ def test_uncontended_acquire_and_release_take_one_round_trip_each(lock):
         assert lock.round_trips == ["Delete"]
 
 
-def test_alternating_sessions_take_one_round_trip_each(lock):
+def test_acquire_takes_one_round_trip_when_sessions_alternate(lock):
     for session in (0, 1) * 3:
         lock.acquire(session=session).release()
     for session in (0, 1):
@@ -46,14 +46,14 @@ def test_single_reader_takes_one_round_trip(lock):
     assert len(lock.round_trips) == 1
 
 
-def test_unexpected_client_costs_no_extra_round_trip(lock):
+def test_acquire_takes_one_round_trip_after_other_client_used_lock(lock):
     for session in (0, 0, 1):
         lock.acquire(session=session).release()
     assert lock.acquire().holds
     assert lock.round_trips == ["Create Get"]
 
 
-def test_lru_eviction_costs_one_lookup(lock, monkeypatch):
+def test_lock_evicted_from_cache_needs_one_extra_round_trip(lock, monkeypatch):
     monkeypatch.setattr(_cache, "CAPACITY", 2)
     for name in "abac":
         lock.acquire(name=name).release()
@@ -65,7 +65,7 @@ def test_lru_eviction_costs_one_lookup(lock, monkeypatch):
     assert lock.round_trips == ["Get", "Create Get"]
 
 
-def test_concurrent_new_names_take_three_round_trips_each(lock):
+def test_concurrent_creation_takes_three_round_trips_per_lock(lock):
     for turn in range(3):
         holders = lock.acquire_together({session: f"{turn}-{session}" for session in range(4)})
         assert all(each.holds for each in holders)
@@ -82,7 +82,7 @@ def test_cross_session_handoff_needs_no_read_by_next_holder(lock):
     assert lock.round_trips == ["Delete"]
 
 
-def test_same_session_handoff_needs_no_read(lock):
+def test_handoff_within_session_needs_no_read_request(lock):
     for holder, follower in pairwise([lock.acquire() for _ in range(4)]):
         holder.release()
         assert follower.holds
@@ -99,14 +99,14 @@ def test_long_queue_handoff_wakes_two_waiters_without_listing(lock, queue):
         assert lock.round_trips == ["Multi", "Get Get"]
 
 
-def test_joining_long_queue_needs_no_listing(lock, queue):
+def test_joining_long_queue_does_not_list_children(lock, queue):
     for holder in queue[:2]:
         holder.release()
     assert not lock.acquire().holds
     assert lock.round_trips == ["Create Get", "Get Get Get"]
 
 
-def test_cancellation_in_long_queue_costs_one_listing(lock, queue):
+def test_cancellation_in_long_queue_lists_children_once(lock, queue):
     cancelled, behind = lock.acquire(session=2), lock.acquire(session=3)
     cancelled.give_up()
     assert not behind.holds

@@ -35,7 +35,7 @@ EPOCH = Node(b"1", stat(1))
 LOCK = Node(dump(epoch=1), stat(2))
 
 
-def test_roll_deletes_closing_node_in_same_transaction(attempt: Attempt) -> None:
+def test_epoch_rollover_deletes_overflowed_node_in_same_transaction(attempt: Attempt) -> None:
     steps = find_epoch(attempt, SESSION, lambda: "id", closed=1)
     next(steps)
     effect = steps.send(Replies(0.0, (EPOCH, LOCK, Node(b"", stat(5)))))
@@ -46,7 +46,7 @@ def test_roll_deletes_closing_node_in_same_transaction(attempt: Attempt) -> None
 
 
 @pytest.mark.parametrize("own", [NoNode(), Node(b"", stat(6))], ids=["gone", "another one at its path"])
-def test_no_roll_without_own_closing_node(attempt: Attempt, own: object) -> None:
+def test_epoch_rollover_is_skipped_if_own_node_was_deleted(attempt: Attempt, own: object) -> None:
     """The namespace may have been recreated, with a new epoch 1 that is still open."""
     steps = find_epoch(attempt, SESSION, lambda: "id", closed=1)
     next(steps)

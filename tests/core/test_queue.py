@@ -31,12 +31,12 @@ def waiting(owner=8) -> Any:
     return steps
 
 
-def test_same_session_deletion_event_requires_read():
+def test_waiter_rereads_queue_on_deletion_event_from_same_session():
     assert isinstance(waiting(SessionView.session_id).send({Deleted(path(0), SEAL), path(0)}), Batch)
 
 
 @pytest.mark.parametrize("departure", [HOLDER, Deleted(path(0), SEAL)])
-def test_handoff_from_holder_needs_no_read(departure) -> None:
+def test_waiter_acquires_without_read_after_holder_releases(departure) -> None:
     with pytest.raises(StopIteration) as end:
         waiting().send({departure, path(0)})
     assert end.value.value.token.sequence == 1
@@ -54,12 +54,12 @@ def test_handoff_from_holder_needs_no_read(departure) -> None:
         {""},  # the connection state changed
     ],
 )
-def test_other_events_require_read(fired: set[str | PastHolder]) -> None:
+def test_waiter_rereads_queue_if_events_do_not_confirm_handoff(fired: set[str | PastHolder]) -> None:
     assert isinstance(waiting().send(fired), Batch)
 
 
-def test_listing_with_only_foreign_child_restarts_acquisition() -> None:
-    """The waiter's node was deleted after it woke. The node is watched, so only the listing is read."""
+def test_waiter_requeues_if_its_node_is_missing_from_child_list() -> None:
+    """The waiter's node is deleted after it wakes up. That node is already watched, so only the children are listed."""
     steps = waiting()
     assert steps.send({path(0)}) == Batch((Children(COUNTER, shared=True),))
     with pytest.raises(StartOver):

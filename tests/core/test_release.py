@@ -104,7 +104,7 @@ def test_unwatched_node_is_checked_before_deletion() -> None:
     assert all(each.is_cleaned_up for each in attempts)
 
 
-def test_unconfirmed_creates_share_one_lookup() -> None:
+def test_nodes_of_unconfirmed_creates_are_found_with_one_child_list() -> None:
     attempts = [attempt(number) for number in range(3)]
     for each in attempts[1:]:
         each.creating(1)
@@ -114,7 +114,8 @@ def test_unconfirmed_creates_share_one_lookup() -> None:
     assert steps.send(replies(None, Listing(names, Stat(1)))) == Batch(tuple(Get(path(each)) for each in (1, 4, 5)))
     nodes = [
         Node(b'{"guid":"guid-1"}', Stat(1)),
-        Node(b'{"guid":"guid-2"}', Stat(4, ephemeralOwner=6)),  # expires with its earlier session
+        # This node belongs to an earlier session and is deleted when that session expires.
+        Node(b'{"guid":"guid-2"}', Stat(4, ephemeralOwner=6)),
         Node(b'{"guid":"somebody"}', Stat(5)),
     ]
     assert steps.send(replies(*nodes)) == Batch((Delete(path(0)), Delete(path(1))))

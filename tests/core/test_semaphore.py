@@ -104,7 +104,7 @@ def test_slot_held_in_older_epoch_does_not_hide_free_slot(leader: Leader) -> Non
     assert granted.slot == 1
 
 
-def test_foreign_permit_at_same_path_is_not_adopted(leader: Leader) -> None:
+def test_permit_node_of_other_client_at_same_path_is_not_reused(leader: Leader) -> None:
     """The namespace is recreated after the client's permit was granted."""
     client, other = Client(leader), Client(leader, 8)
     acquisition = client.semaphore()

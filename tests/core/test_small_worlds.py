@@ -14,14 +14,14 @@ NUMBERS = {configuration.name: number for number, configuration in enumerate(CON
 
 
 @pytest.mark.parametrize("name", NUMBERS)
-def test_invariants_hold_with_one_deviation(name: str) -> None:
+def test_invariants_hold_in_all_runs_with_one_non_default_choice(name: str) -> None:
     for each in every_run(NUMBERS[name], 1):
         assert not each.rule, f"{each.text}\n{command(CONFIGURATIONS[NUMBERS[name]], each.deviations)}"
 
 
 @pytest.mark.long
 def test_enumeration_is_complete_without_duplicates() -> None:
-    """Every run below the bound must be extended by each option of each later decision."""
+    """For every run below the deviation limit, the search must also try each option of each later decision."""
     runs = list(every_run(NUMBERS["two"], 2))
     tried = {each.deviations for each in runs}
     assert len({tuple(dict(deviations).items()) for deviations in tried}) == len(runs)
@@ -33,7 +33,7 @@ def test_enumeration_is_complete_without_duplicates() -> None:
                 assert number <= last or taken <= tried
 
 
-def test_mutant_is_found_with_fewest_deviations_and_replayed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_exhaustive_search_finds_and_replays_minimal_run_for_mutant(capsys: pytest.CaptureFixture[str]) -> None:
     bug, number = "a lock that is made again begins with epoch 1", NUMBERS["locks are deleted"]
     found = next(each for each in every_run(number, 2, bug) if each.rule)
     assert len(found.deviations) == 1
@@ -42,7 +42,7 @@ def test_mutant_is_found_with_fewest_deviations_and_replayed(capsys: pytest.Capt
     assert replay(CONFIGURATIONS[number], found.deviations, None) == 0
 
 
-def test_undetected_claim_loss_violates_invariant() -> None:
+def test_checker_detects_store_that_ignores_lost_claim() -> None:
     """This mutant is not in `MUTANTS` because no random seed restores a backup."""
     bug = Mutant("", {Request.judge: {"if self.claimed and forgotten": "if False"}})
     with bug.applied():

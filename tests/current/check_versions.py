@@ -15,7 +15,7 @@ def documented(server):
     return version
 
 
-def test_zookeeper(zkfence_ensemble):
+def test_zookeeper_version_matches_docs(zkfence_ensemble):
     host, port = zkfence_ensemble.hosts.split(":")
     with socket.create_connection((host, int(port))) as connection, connection.makefile() as response:
         connection.sendall(b"srvr")
@@ -23,21 +23,21 @@ def test_zookeeper(zkfence_ensemble):
     assert "jetty" in find_installation().classpath, "the tests of online restore would be skipped"
 
 
-def test_redis(zkfence_redis):
+def test_redis_version_matches_docs(zkfence_redis):
     with zkfence_redis.client() as client:
         assert client.info("server")["redis_version"] == documented("Redis")
 
 
-def test_valkey():
+def test_valkey_version_matches_docs():
     with LocalRedis(executable=valkey()) as server, server.client() as client:
         assert client.info("server")["valkey_version"] == documented("Valkey")
 
 
-def test_postgres(zkfence_postgres):
+def test_postgres_version_matches_docs(zkfence_postgres):
     with zkfence_postgres.connect() as connection:
         assert connection.info.parameter_status("server_version") == documented("PostgreSQL")
 
 
-def test_mysql(zkfence_mariadb):
+def test_mysql_version_matches_docs(zkfence_mariadb):
     with zkfence_mariadb.connect() as connection:
         assert connection.get_server_info() == documented("MySQL")

@@ -425,7 +425,7 @@ def test_requests_are_retried_during_leader_change(
     assert failed >= {"auth/authenticate", "lease/grant", "kv/txn", "lease/revoke"}
 
 
-def test_renewal_spanning_election_is_retried(
+def test_lease_renewal_is_retried_if_response_has_old_raft_term(
     etcd: EtcdClient, lock: EtcdLock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def in_an_old_term(*arguments: Any) -> Any:
@@ -517,7 +517,7 @@ def test_grant_survives_etcd_auth_change(tmp_path: Path) -> None:
             assert [each.token for each in EtcdLock(worker, grant.lock_name).contenders()] == [grant.token]
 
 
-def test_cancelled_watch_returns_early(etcd: EtcdClient) -> None:
+def test_watch_on_compacted_revision_returns_before_timeout(etcd: EtcdClient) -> None:
     key = b64encode(uuid.uuid4().bytes).decode()
     call_etcd(etcd, "kv/put", key=key)
     revision = int(call_etcd(etcd, "kv/put", key=key)["header"]["revision"])

@@ -35,7 +35,9 @@ def test_workers_of_adjacent_migration_steps_exclude_each_other(kinds: tuple[Tak
         list(workers.map(work, kinds * 2))
 
 
-def test_old_worker_is_listed_and_blocked_by_closed_lock(zk: zkfence.Client, other_zk: zkfence.Client) -> None:
+def test_kazoo_workers_are_listed_and_blocked_once_old_lock_is_closed(
+    zk: zkfence.Client, other_zk: zkfence.Client
+) -> None:
     with old_lock(other_zk, "prices"):
         assert old_workers(zk, "prices") == ["old"]
     with both_locks(other_zk, "prices"):

@@ -198,10 +198,13 @@ def test_removed_locks_are_recreated_with_higher_tokens(
     assert after["kept"] == before["kept"] + 1
 
 
-def test_idle_time_is_inferred_from_later_nodes(
+def test_idle_time_is_estimated_from_timestamps_of_newer_nodes(
     zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """ZooKeeper records no last-use time, so the newest lock stays undated until `tidy` has written a timestamp."""
+    """ZooKeeper does not record when a lock was last used.
+
+    The idle time of the newest lock is therefore unknown until `tidy` has written a timestamp.
+    """
 
     def find() -> IdleLocks:
         return find_idle(zk, 3600, namespace=zkfence_namespace)

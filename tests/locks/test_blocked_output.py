@@ -59,7 +59,7 @@ def test_all_holders_are_notified_at_deadline(zkfence_ensemble, zkfence_namespac
         eventually(lambda: caplog.text.count("is lost") >= 4, "the losses are logged afterwards")
 
 
-def test_event_loop_survives_lost_term_and_failed_callback(zk, other_zk, zkfence_namespace, caplog):
+def test_blocked_log_handler_does_not_block_event_loop_on_lock_loss(zk, other_zk, zkfence_namespace, caplog):
     async def lead():
         async for term in zkfence.aio.Leadership(zkfence.aio.FencedLock(zk, "a", namespace=zkfence_namespace)):
             async with term as grant:
@@ -86,7 +86,7 @@ def test_deleted_node_is_detected_while_kazoo_watcher_blocks(zkfence_ensemble, z
             unblocked.set()
 
 
-def test_etcd_grant_reports_expired_deadline(zkfence_etcd, zkfence_namespace, caplog, monkeypatch):
+def test_etcd_grant_detects_expiry_while_log_handler_is_blocked(zkfence_etcd, zkfence_namespace, caplog, monkeypatch):
     with zkfence_etcd.client() as etcd, EtcdLock(etcd, "a", ttl=600, namespace=zkfence_namespace) as grant:
         monkeypatch.setattr(grant._lease, "ends_at", 0)  # simulate a pause, so that check() detects the expiry first
         with blocked_log(caplog), pytest.raises(zkfence.LockLost):
@@ -121,7 +121,7 @@ def test_queued_records_are_written_at_exit(zkfence_ensemble, zkfence_namespace)
     assert "was still held when its client was stopped" in run_worker(zkfence_ensemble, zkfence_namespace, body).stderr
 
 
-def test_records_keep_their_origin_and_overflow_is_reported(zk, caplog, monkeypatch):
+def test_log_records_keep_call_site_and_queue_overflow_is_reported(zk, caplog, monkeypatch):
     request, seen = contextvars.ContextVar("request"), []
     monkeypatch.setattr("zkfence._logging._CAPACITY", 50)
     monkeypatch.setattr(caplog.handler, "filters", [lambda _: not seen.append(request.get(None))])

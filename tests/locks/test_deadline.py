@@ -99,7 +99,7 @@ def advance_clock(session: Session, monkeypatch: pytest.MonkeyPatch, seconds: fl
 # --- unreachable servers ---
 
 
-def test_paused_server_loses_grant_by_deadline_and_client_recovers(
+def test_grant_is_lost_by_deadline_if_server_hangs_and_client_recovers(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with zkfence.connect(server.hosts, session_timeout=MAX_TIMEOUT) as client:
@@ -147,7 +147,7 @@ def test_safety_margin_is_capped_for_long_sessions(
         assert left[0] <= 0.1
 
 
-def test_remaining_decreases_in_outage_and_recovers_with_heartbeat(
+def test_remaining_time_decreases_in_outage_and_recovers_with_heartbeat(
     server: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     with zkfence.connect(server.hosts, session_timeout=MAX_TIMEOUT) as client:
@@ -265,7 +265,7 @@ def test_acquire_never_returns_expired_grant(
     assert number > 3
 
 
-def test_pause_after_final_check_yields_lost_grant(
+def test_acquire_returns_lost_grant_if_paused_after_final_check(
     zk: zkfence.Client, lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session, hold = lock._session, lock._held.add
@@ -619,7 +619,7 @@ def test_deadline_is_unverified_without_negotiated_timeout(
             assert grant.remaining() <= MAX_TIMEOUT
 
 
-def test_session_timeout_precedence(
+def test_negotiated_session_timeout_overrides_configured_values(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = connect(session_timeout=8.0)

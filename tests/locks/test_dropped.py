@@ -16,7 +16,9 @@ from zkfence import FencedLock
 from zkfence.testing import LocalEnsemble
 
 
-def test_dropped_grant_warns_with_allocation_traceback(lock: FencedLock, other: FencedLock, zk: zkfence.Client) -> None:
+def test_garbage_collected_grant_warns_with_allocation_traceback(
+    lock: FencedLock, other: FencedLock, zk: zkfence.Client
+) -> None:
     tracemalloc.start(10)
     try:
         with pytest.warns(ResourceWarning, match=r"'a', token 1\.0, held> was dropped without a release") as warned:
@@ -30,7 +32,7 @@ def test_dropped_grant_warns_with_allocation_traceback(lock: FencedLock, other: 
     assert other.try_acquire() is None, "the lock is still held"
 
 
-def test_dropping_lost_grant_does_not_warn(
+def test_garbage_collecting_lost_grant_does_not_warn(
     lock: FencedLock, other_zk: KazooClient, connect: Callable[..., zkfence.Client], zkfence_namespace: str
 ) -> None:
     grant = lock.acquire()

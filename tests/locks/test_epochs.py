@@ -112,7 +112,7 @@ def test_unrelated_child_nodes_are_ignored(lock: FencedLock, zk: zkfence.Client,
     assert next_token(lock) > first
 
 
-def test_foreign_node_with_next_sequence_is_reported(
+def test_foreign_node_occupying_next_sequence_number_raises(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     first = next_token(lock)
@@ -147,7 +147,10 @@ def test_persistent_copy_of_contender_is_reported(
 def test_stale_cached_epoch_does_not_block_after_rollover(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    """The cached counter path is stuck on an existing node name, but the lock has moved to the next epoch."""
+    """Creates under the cached counter path fail because the next node name is taken.
+
+    The lock has already moved to the next epoch.
+    """
     first = next_token(lock)
     path = f"{zkfence_namespace}/locks/a"
     zk.create(f"{path}/{first.epoch}/x-0000000002")

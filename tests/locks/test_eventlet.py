@@ -62,7 +62,7 @@ print("fine")
 
 @pytest.mark.skipif(find_spec("eventlet") is None, reason="eventlet is not installed")
 @pytest.mark.parametrize("how", ["plain", "patched"])
-def test_with_eventlet(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, how: str) -> None:
+def test_locks_work_with_eventlet(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, how: str) -> None:
     arguments = [sys.executable, "-W", "ignore", "-c", PROGRAM, zkfence_ensemble.hosts, zkfence_namespace, how]
     done = subprocess.run(arguments, capture_output=True, text=True, timeout=200, check=False)
     assert done.stdout == "fine\n", done.stderr

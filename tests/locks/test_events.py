@@ -63,7 +63,7 @@ def _give_up(lock: zkfence.FencedLock) -> None:
         lock.acquire(timeout=0.01)
 
 
-def test_cancelled_task_emits_gave_up(zk: zkfence.Client, received: list[events.Event]) -> None:
+def test_cancelled_task_emits_gave_up_event(zk: zkfence.Client, received: list[events.Event]) -> None:
     async def cancel() -> None:
         async with zkfence.aio.FencedLock(zk, "tasks"):
             with pytest.raises(TimeoutError):

@@ -192,7 +192,7 @@ def test_release_does_not_delete_node_in_recreated_namespace(
     rival.release()
 
 
-def test_try_acquire_lists_queue_before_giving_up(lock: FencedLock, zk: zkfence.Client) -> None:
+def test_try_acquire_lists_children_before_reporting_lock_busy(lock: FencedLock, zk: zkfence.Client) -> None:
     """An unrelated child node inflates the child count, which makes the free lock appear busy."""
     with lock as grant:
         zk.create(f"{grant.path.rpartition('/')[0]}/notes")
@@ -246,7 +246,7 @@ def run_after_create(faults: Faults, act: Callable[[], None], *, round_trip: int
 
 
 @pytest.mark.parametrize("successor", [False, True])
-def test_single_child_of_another_client_does_not_grant_lock(
+def test_lock_is_not_granted_if_only_child_belongs_to_other_client(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, successor: bool
 ) -> None:
     """The contender's node is deleted before the queue is read, so the only remaining child is its successor's."""
@@ -271,10 +271,10 @@ def test_single_child_of_another_client_does_not_grant_lock(
             assert nodes.contenders("a") == [grant.path]
 
 
-def test_node_deleted_within_batch_is_not_granted(
+def test_lock_is_not_granted_if_node_is_deleted_within_batch(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The contender's node is replaced between the create and the pipelined read, which still counts one child."""
+    """The contender's node is replaced between the create and the pipelined read, so the child count is still 1."""
     lock.acquire().release()
     kazoo = lock._session.kazoo
     send = kazoo.send
@@ -462,7 +462,9 @@ def long_queue(
     return queue
 
 
-def test_watermark_follows_released_sequence_numbers(long_queue: LockQueue, zk: zkfence.Client, nodes: Nodes) -> None:
+def test_watermark_increases_but_never_exceeds_released_sequence(
+    long_queue: LockQueue, zk: zkfence.Client, nodes: Nodes
+) -> None:
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     marks = []
     for acquirer in long_queue.acquirers:
@@ -595,7 +597,7 @@ def test_waiters_block_on_reader_in_long_queue(
     assert nodes.contenders("a") == []
 
 
-def test_mixed_kinds_are_detected_in_long_queue(
+def test_semaphore_node_in_long_lock_queue_raises_mixed_kinds(
     long_queue: LockQueue, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     counter = nodes.contenders("a")[0].rpartition("/")[0]

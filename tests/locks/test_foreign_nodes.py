@@ -125,7 +125,7 @@ def test_huge_numeric_sibling_of_counter_path_is_ignored(
     other.acquire(timeout=60).release()
 
 
-def test_existing_node_at_next_counter_path_does_not_block(
+def test_existing_node_at_next_counter_path_does_not_block_acquire(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     """Copying an older namespace over a newer one can leave such a node."""

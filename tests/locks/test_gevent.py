@@ -27,7 +27,7 @@ def results(request: pytest.FixtureRequest, zkfence_ensemble: LocalEnsemble) -> 
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_with_gevent(results: dict[str, str], step: str) -> None:
+def test_locks_work_with_gevent(results: dict[str, str], step: str) -> None:
     assert not results[step]
 
 

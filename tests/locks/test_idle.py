@@ -79,7 +79,7 @@ def test_watch_event_does_not_count_as_response():
 
 
 @pytest.mark.parametrize("kind", ["connect", "stock"])
-def test_lease_after_reconnect_starts_at_successful_attempt(zkfence_ensemble, zkfence_namespace, kind):
+def test_lease_after_reconnect_starts_at_successful_connection_attempt(zkfence_ensemble, zkfence_namespace, kind):
     with Proxy(zkfence_ensemble.hosts) as proxy:
         client = (zkfence.Client if kind == "connect" else KazooClient)(proxy.address, timeout=30.0)
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
@@ -109,7 +109,7 @@ def test_newly_started_kazoo_client_acquires_without_waiting(zkfence_ensemble, z
     assert started_at(object()) == started_at(threading.main_thread()) < before
 
 
-def test_kazoo_client_of_unknown_age_waits_for_valid_lease(zkfence_ensemble, zkfence_namespace, monkeypatch):
+def test_acquire_waits_for_valid_lease_if_connect_time_is_unknown(zkfence_ensemble, zkfence_namespace, monkeypatch):
     monkeypatch.setattr(_session, "thread_started_at", lambda client: -math.inf)
     monkeypatch.setattr(_session, "_PROOF_TIME", TIMEOUT)
     with zkfence_ensemble.client(session_timeout=SESSION_TIMEOUT) as client:
@@ -118,7 +118,7 @@ def test_kazoo_client_of_unknown_age_waits_for_valid_lease(zkfence_ensemble, zkf
         assert now() - began > SESSION_TIMEOUT / 4, "the client waits for a valid lease"
 
 
-def test_stall_is_reported_if_heartbeat_detects_it_first(lock, monkeypatch):
+def test_lock_lost_error_reports_process_stall_detected_by_heartbeat(lock, monkeypatch):
     with lock as grant:
         assert not lock._session.stalled()
         monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
@@ -128,7 +128,7 @@ def test_stall_is_reported_if_heartbeat_detects_it_first(lock, monkeypatch):
             grant.check()
 
 
-def test_stall_is_reported_if_node_deletion_is_detected_first(lock, other_zk, monkeypatch):
+def test_lock_lost_error_reports_process_stall_after_node_deletion(lock, other_zk, monkeypatch):
     with lock as grant:
         lost = grant.lost
         monkeypatch.setattr(lock._session._heartbeat, "_check_lease", lambda: None)

@@ -92,7 +92,7 @@ def test_worker_without_admin_permission_creates_private_lock(login, zkfence_nam
     eventually(lambda: "cannot inherit the entries for admin" in caplog.text, "the omission is logged")
 
 
-def test_other_workers_are_never_locked_out(login, zkfence_namespace):
+def test_inherited_acl_never_locks_out_other_workers(login, zkfence_namespace):
     red = login("red")
     blue = FencedLock(login("blue"), "a", namespace=zkfence_namespace, acl=[RED, BLUE])
     blue.acquire().release()

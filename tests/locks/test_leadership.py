@@ -106,7 +106,7 @@ def test_application_error_propagates_and_releases_lock(lock: FencedLock, other:
 
 
 @pytest.mark.parametrize("expected", [StaleToken, LockLost])
-def test_errors_of_other_lock_with_same_name_and_token_propagate(zk, lock, zkfence_namespace, expected):
+def test_leadership_propagates_errors_from_lock_in_other_namespace(zk, lock, zkfence_namespace, expected):
     namesake, store = FencedLock(zk, "a", namespace=f"{zkfence_namespace}-other"), MemoryReceiver()
 
     def lead():
@@ -137,7 +137,7 @@ def test_permanent_error_ends_iteration(lock: FencedLock, zk: zkfence.Client) ->
         next(terms)
 
 
-def test_term_ends_permanently_near_deadline(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_term_ends_near_deadline_and_does_not_resume(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
     left = 10.0
     monkeypatch.setattr(zkfence.Grant, "remaining", lambda grant: left)
     for term in Leadership(lock):

@@ -136,7 +136,7 @@ def test_local_waiter_is_woken_by_release_response(lock: FencedLock) -> None:
     assert notified == [("/path", holder)]
 
 
-def test_reconnect_before_wait_wakes_driver(lock: FencedLock) -> None:
+def test_wait_returns_immediately_if_client_already_reconnected(lock: FencedLock) -> None:
     session = lock._session
     with Driver(session, session.now() + 60) as driver:
         session.connection += 1
@@ -144,7 +144,7 @@ def test_reconnect_before_wait_wakes_driver(lock: FencedLock) -> None:
         assert driver._do(WaitChanged()) == {""}
 
 
-def test_lease_renewal_racing_with_expiry_keeps_grants(lock: FencedLock) -> None:
+def test_grant_survives_if_lease_is_renewed_during_expiry_check(lock: FencedLock) -> None:
     with lock as grant:
         lock._held.lease_expired(lambda: False)
         grant.check()

@@ -79,7 +79,7 @@ def test_tidy_fails_if_matching_lock_is_unreadable(zk, connect, zkfence_namespac
     assert run(f"locks tidy o* --idle 0s {option}")[0] == 0
 
 
-def test_tidy_reports_lock_above_last_epoch(zk, zkfence_namespace):
+def test_tidy_skips_lock_whose_epoch_exceeds_namespace_epoch(zk, zkfence_namespace):
     for name in "ab":
         use(zk, zkfence_namespace, name)
     zk.set(f"{zkfence_namespace}/epoch", b"1")
@@ -125,7 +125,7 @@ def test_repair_is_not_starved_by_concurrent_lock_creation(zk, other_zk, zkfence
     assert use(zk, zkfence_namespace, "first").epoch == issued[-1] + 1
 
 
-def test_repair_retires_lock_released_after_first_pass(zk, other_zk, zkfence_namespace):
+def test_repair_covers_lock_released_after_first_pass(zk, other_zk, zkfence_namespace):
     grant = FencedLock(zk, "a", namespace=zkfence_namespace).acquire(timeout=60)
     done = repair(other_zk, ABOVE, namespace=zkfence_namespace, wait=0, on_waiting=lambda _: grant.release())
     assert (done.retired, done.remaining) == (1, ())

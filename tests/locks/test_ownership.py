@@ -51,7 +51,7 @@ def test_lost_create_request_is_retried(lock: FencedLock, nodes: Nodes, faults: 
         assert nodes.contenders("a") == [grant.path]
 
 
-def test_release_removes_duplicate_from_late_create(
+def test_release_removes_duplicate_node_from_delayed_create(
     lock: FencedLock, zk: zkfence.Client, nodes: Nodes, faults: Faults
 ) -> None:
     lock.acquire().release()
@@ -65,7 +65,10 @@ def test_release_removes_duplicate_from_late_create(
 
 
 def watched_in(effect: Effect) -> str | None:
-    """Return the path watched by a batch that creates no contender. Without contention, this is the own node."""
+    """Return the path watched by a batch that creates no contender.
+
+    Without contention, this is the path of the acquiring client's node.
+    """
     if not isinstance(effect, Batch) or contender_in(effect):
         return None
     return next((each.path for each in effect.operations if isinstance(each, Get) and each.watch), None)
@@ -102,14 +105,15 @@ def test_node_of_other_session_with_same_guid_is_not_adopted(
 
 
 def test_cleanup_keeps_node_of_other_session(lock: FencedLock, nodes: Nodes, faults: Faults, stale_node: str) -> None:
-    faults.raise_at, faults.after_sending = len(faults.effects) + 1, False  # the create, after Ready
+    # raise at the create, which follows the Ready effect
+    faults.raise_at, faults.after_sending = len(faults.effects) + 1, False
     with pytest.raises(KeyboardInterrupt):
         lock.acquire(timeout=60)
     eventually(lambda: not lock._session.jobs._is_running, "the background cleanup finishes")
     assert nodes.contenders("a") == [stale_node]
 
 
-def test_node_of_other_acquisition_in_same_session_is_not_adopted(
+def test_node_of_other_acquisition_in_same_session_is_not_reused(
     lock: FencedLock, nodes: Nodes, faults: Faults
 ) -> None:
     with lock as grant:
@@ -119,7 +123,7 @@ def test_node_of_other_acquisition_in_same_session_is_not_adopted(
         assert nodes.contenders("a") == [grant.path]
 
 
-def test_node_deleted_before_final_read_is_not_granted(
+def test_lock_is_not_granted_if_node_is_deleted_before_final_read(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
     lock.acquire().release()
@@ -138,7 +142,7 @@ def test_node_deleted_before_final_read_is_not_granted(
         assert nodes.contenders("a") == [grant.path] != deleted
 
 
-def test_visible_node_of_expired_session_is_not_granted(
+def test_lock_is_not_granted_on_node_of_expired_session(
     lock: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, in_background: RunInBackground
 ) -> None:
     lock.acquire().release()
@@ -229,7 +233,7 @@ def test_release_after_reconnect_verifies_node_before_deleting(
     new.release()
 
 
-def test_grant_at_reused_path_detects_its_loss(
+def test_grant_detects_loss_when_node_path_was_reused(
     lock: FencedLock, zk: KazooClient, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     old = lock.acquire()
@@ -240,7 +244,7 @@ def test_grant_at_reused_path_detects_its_loss(
     assert new.lost.wait(60)
 
 
-def test_node_deleted_while_reading_older_epochs_is_not_granted(
+def test_lock_is_not_granted_if_node_is_deleted_while_reading_older_epochs(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
     with lock as grant:

@@ -1,4 +1,4 @@
-"""Tests for `TokenRegressed`, raised only when a claim is stale although its grant provably still holds the lock."""
+"""Tests for `TokenRegressed`, which is raised if a claim is stale although ZooKeeper confirms that the lock is held."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_undetected_loss_raises_stale_token(
     zombie.release()
 
 
-def test_recreated_node_does_not_confirm_regression(
+def test_token_regressed_is_not_raised_if_node_was_recreated(
     no_watch_events: None, lock: FencedLock, other_zk: zkfence.Client, store: MemoryReceiver
 ) -> None:
     zombie = lock.acquire()
@@ -109,7 +109,7 @@ def test_recreated_node_does_not_confirm_regression(
     zombie.release()
 
 
-def test_node_of_other_session_does_not_confirm_regression(lock: FencedLock, store: MemoryReceiver) -> None:
+def test_token_regressed_is_not_raised_if_other_session_owns_node(lock: FencedLock, store: MemoryReceiver) -> None:
     """A wiped ensemble reuses transaction IDs, so it can create an identical node for another client."""
     with lock as grant:
         forge(store, grant)
@@ -119,7 +119,7 @@ def test_node_of_other_session_does_not_confirm_regression(lock: FencedLock, sto
         attempt.session_id = own
 
 
-def test_lagging_follower_does_not_confirm_regression(
+def test_token_regressed_is_not_raised_on_lagging_follower(
     zkfence_ensemble3: LocalEnsemble, store: MemoryReceiver, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A follower that is cut off from the leader keeps serving stale reads."""
@@ -140,7 +140,7 @@ def test_lagging_follower_does_not_confirm_regression(
         grant.release()
 
 
-def test_diagnosis_is_skipped_for_inactive_or_unrelated_grant(
+def test_regression_check_is_skipped_for_inactive_or_unrelated_grant(
     lock: FencedLock, store: MemoryReceiver, zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     released = lock.acquire()
@@ -198,14 +198,14 @@ def test_write_lock_and_semaphore_raise_token_regressed(
         assert type(expect_refused(of_slot, permit)) is TokenRegressed
 
 
-def test_bare_stamp_never_raises_token_regressed(lock: FencedLock, store: MemoryReceiver) -> None:
+def test_stamp_without_grant_never_raises_token_regressed(lock: FencedLock, store: MemoryReceiver) -> None:
     with lock as grant:
         forge(store, grant)
         assert type(expect_refused(store, grant.stamp("report"))) is StaleToken
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
-def test_failed_diagnosis_falls_back_to_stale_token(
+def test_failed_regression_check_falls_back_to_stale_token(
     lock: FencedLock, store: MemoryReceiver, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     failure: Exception = [zkfence.NotConnected("closed"), RuntimeError("a bug"), TimeoutError()][number]
@@ -222,7 +222,7 @@ def test_failed_diagnosis_falls_back_to_stale_token(
         assert type(expect_refused(store, grant)) is TokenRegressed
 
 
-def test_interrupt_during_diagnosis_propagates(
+def test_interrupt_during_regression_check_propagates(
     lock: FencedLock, store: MemoryReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class InterruptedDriver(Driver):
@@ -240,7 +240,7 @@ def test_interrupt_during_diagnosis_propagates(
         store.claim("another report", grant).write(b"goes on")
 
 
-def test_claimant_without_diagnose_gets_stale_token(lock: FencedLock, store: MemoryReceiver) -> None:
+def test_custom_grant_without_diagnose_method_raises_stale_token(lock: FencedLock, store: MemoryReceiver) -> None:
     with lock as grant:
         forge(store, grant)
 

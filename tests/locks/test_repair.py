@@ -99,7 +99,7 @@ def test_plan_reports_changes_without_applying_them(
         assert "pid" in held.why
 
 
-def test_held_lock_is_left_for_next_run(
+def test_repair_skips_held_lock_and_completes_on_rerun(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, zkfence_namespace: str
 ) -> None:
     with lock as grant:
@@ -292,7 +292,7 @@ def test_repair_waits_for_readers_and_later_readers_requeue(
     assert behind.result() > HIGH
 
 
-def test_repair_needs_no_admin_permission_and_leaks_no_details(
+def test_repair_needs_no_admin_permission_and_hides_host_and_pid(
     connect: Callable[..., zkfence.Client], zk: KazooClient, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
     """Two teams share the lock, and neither can copy its ACL because ZooKeeper shows digests only to admins."""
@@ -325,7 +325,7 @@ def test_repair_does_not_recreate_lock_deleted_before_wait(
     assert next_token(lock) > HIGH
 
 
-def test_held_lock_does_not_consume_wait_time_of_others(
+def test_repair_waits_for_later_lock_even_if_first_stays_held(
     zk: KazooClient, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     held_lock, released_lock = (FencedLock(zk, name, namespace=zkfence_namespace) for name in "ab")
@@ -399,7 +399,7 @@ def test_missing_namespace_is_created_with_given_id(lock: FencedLock, zk: KazooC
 def test_clients_with_cached_id_switch_to_adopted_id(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    """Every lock opened under the former id is reopened, even if the given token requires no higher epoch."""
+    """Every lock created under the former id gets a new epoch, even if the given token does not require one."""
     for _ in range(2):
         former = id_of(lock)
         assert id_of(other) == former
@@ -410,7 +410,7 @@ def test_clients_with_cached_id_switch_to_adopted_id(
     assert id_of(lock) == "cafe"
 
 
-def test_new_id_is_adopted_after_earlier_repair(
+def test_namespace_id_can_be_adopted_after_earlier_repair(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     next_token(lock)
@@ -421,7 +421,7 @@ def test_new_id_is_adopted_after_earlier_repair(
     assert id_of(lock) == id_of(other) == "cafe"
 
 
-def test_holder_under_former_id_is_left_for_next_run(
+def test_id_adoption_skips_held_lock_until_rerun(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     next_token(other)

@@ -107,7 +107,7 @@ def test_cached_shared_epoch_is_not_used_below_floor(shop, other_zk):
         shop.store.claim("order-1", grant)
 
 
-def test_placeholder_does_not_limit_floor(shop):
+def test_partially_created_lock_does_not_block_mark_retirement(shop):
     shop.finish("order-1")
     for name in ("order-abandoned", "order-stalled"):
         path = shop.zk.create(f"{shop.namespace}/locks/{name}", PLACEHOLDER)
@@ -127,7 +127,7 @@ def test_unreadable_lock_aborts_retirement(shop):
     assert shop.store._floors() == {}
 
 
-def test_floor_above_zookeeper_epoch_is_diagnosed_and_repaired(shop):
+def test_floor_above_zookeeper_epoch_is_reported_and_repaired(shop):
     namespace_id = shop.finish("order-1").lock.partition("/")[0]
     floor = shop.store._raise_floor(f"{namespace_id}/order-", Token.of(50, 0), all_upgraded=False)
     assert shop.retire().floor == floor
@@ -149,7 +149,7 @@ def test_bad_arguments_change_nothing(shop, tmp_path):
     assert not shop.zk.exists(shop.namespace)
 
 
-def test_gateway_reports_floor(shop):
+def test_stale_token_error_from_gateway_includes_floor(shop):
     stale = shop.finish("order-1")
     floor = shop.retire().floor
     with serving(gateway(shop.store)) as url, HttpReceiver(url) as remote, pytest.raises(StaleToken) as caught:

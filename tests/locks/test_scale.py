@@ -249,7 +249,7 @@ def open_concurrently(connect: Connect, namespace: str, clients: int, names: int
 @pytest.mark.parametrize(
     ("clients", "names"), [(8, 160), pytest.param(32, 10_000, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
 )
-def test_concurrently_created_locks_use_issued_epochs(
+def test_concurrently_created_locks_never_exceed_namespace_epoch(
     connect: Connect, zk: KazooClient, zkfence_namespace: str, clients: int, names: int
 ) -> None:
     tokens = open_concurrently(connect, zkfence_namespace, clients, names)

@@ -235,7 +235,7 @@ def test_loopback_host_detection(host: str, local: bool) -> None:
 
 @pytest.mark.parametrize("node", ["", "/locks", "/epoch"])
 @pytest.mark.parametrize("permission", ["create", "write", "delete", "admin"])
-def test_single_open_node_is_reported(
+def test_warning_names_node_with_world_permissions(
     client: ClientFactory, zkfence_namespace: str, exposure_logs: GetRecords, node: str, permission: str
 ) -> None:
     acl = [worker_acl(all=True)]
@@ -264,7 +264,7 @@ def test_restricted_or_explicitly_open_acl_is_not_reported(
     assert exposure_logs() == [], why
 
 
-def test_unreadable_acl_does_not_block_acquire_or_hide_warning(
+def test_unreadable_acl_neither_blocks_acquire_nor_hides_warning(
     client: ClientFactory, zkfence_namespace: str, exposure_logs: GetRecords
 ) -> None:
     acl = [worker_acl(all=True)]

@@ -309,7 +309,7 @@ def test_losing_slot_or_permit_frees_both(
     assert semaphore_nodes.all() == []
 
 
-def test_permit_deleted_during_slot_search_requeues(
+def test_waiter_requeues_if_permit_is_deleted_during_slot_search(
     semaphore: Make, other_zk: KazooClient, semaphore_nodes: SemaphoreNodes, faults: Faults
 ) -> None:
     lock = semaphore()

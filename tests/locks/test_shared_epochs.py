@@ -21,7 +21,7 @@ def token(zkfence_namespace):
     return token
 
 
-def test_shared_epoch_avoids_writing_epoch_node(zk, other_zk, zkfence_namespace, token):
+def test_locks_created_in_shared_epoch_do_not_write_epoch_node(zk, other_zk, zkfence_namespace, token):
     lose_race_for_epoch(zk, zkfence_namespace)
     before = zk.get(f"{zkfence_namespace}/epoch")
     for name in "abc":
@@ -37,7 +37,9 @@ def test_semaphore_slots_have_distinct_tokens(zk, zkfence_namespace):
 
 
 @pytest.mark.parametrize("then", ["nothing", "delete", "delete and reopen"])
-def test_tokens_increase_despite_concurrent_use_at_any_step(zk, other_zk, zkfence_namespace, token, faults, then):
+def test_tokens_increase_if_other_client_uses_lock_during_creation(
+    zk, other_zk, zkfence_namespace, token, faults, then
+):
     for step in range(1, 5):  # the lock is held after step 4
         lose_race_for_epoch(zk, zkfence_namespace)
         name, earlier = f"lock-{step}", []

@@ -164,7 +164,7 @@ def test_sigterm_during_finalizer_still_exits(start: Callable[..., Worker]) -> N
     assert worker.expect_exit(TERMINATED) == ""
 
 
-def test_current_step_completes_if_interrupt_is_disabled(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_running_work_completes_if_interrupt_is_disabled(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("finishes_its_step")
     worker.expect_line("holding")
     worker.signal()
@@ -174,7 +174,7 @@ def test_current_step_completes_if_interrupt_is_disabled(start: Callable[..., Wo
     worker.expect_exit(TERMINATED)
 
 
-def test_grace_expiry_releases_lock_and_interrupts_step(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_grace_period_expiry_releases_lock_and_interrupts_work(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("overruns")
     worker.expect_line("holding")
     worker.signal()
@@ -183,7 +183,7 @@ def test_grace_expiry_releases_lock_and_interrupts_step(start: Callable[..., Wor
     assert "grace period of 0.3 s" in worker.expect_exit(TERMINATED)
 
 
-def test_grace_expiry_releases_lock_and_cancels_task(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_grace_period_expiry_releases_lock_and_cancels_task(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("overrunning_task")
     worker.expect_line("holding")
     worker.signal()
@@ -319,7 +319,10 @@ def test_main_thread_waits_in_bounded_intervals(
 
 
 async def measure_wakeup_interval() -> tuple[float, bool]:
-    """Return an idle event loop's wakeup interval inside `exit_on_signals`, and whether exit cancels the timer."""
+    """Return the wakeup interval of an idle event loop inside `exit_on_signals`.
+
+    Also return whether leaving the context cancels the wakeup timer.
+    """
     loop = asyncio.get_running_loop()
     async with zkfence.exit_on_signals(signal.SIGTERM):
         await asyncio.sleep(0)

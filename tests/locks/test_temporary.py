@@ -42,7 +42,7 @@ def wait_for_removal(other_zk, zkfence_namespace):
 
 @pytest.fixture(params=["own epoch", "shared epoch", "renewed epoch"])
 def prepare(request, zk, other_zk, zkfence_namespace, token):
-    """Return a function that sets up which kind of epoch ``zk`` uses for its next new lock."""
+    """Return a function that makes ``zk`` use the parametrized kind of epoch for its next new lock."""
     token(zk, "first")
 
     def prepare():
@@ -59,7 +59,7 @@ def create_and_delete_lock(client, namespace):
     client.delete(f"{namespace}/locks/deleted", recursive=True)
 
 
-def test_all_lock_kinds_are_removed_and_reopen_with_higher_token(zk, options, wait_for_removal):
+def test_all_lock_kinds_are_removed_and_recreated_with_higher_token(zk, options, wait_for_removal):
     async def acquire_in_a_task():
         async with aio.FencedLock(zk, "task", **options) as grant:
             return grant.token
@@ -93,7 +93,9 @@ def test_held_and_permanent_locks_are_not_removed(zk, other_zk, options, token, 
 
 
 @pytest.mark.parametrize("temporary", [True, False])
-def test_lock_without_counter_path_reopens(zk, other_zk, zkfence_namespace, token, wait_for_removal, temporary):
+def test_lock_can_be_acquired_after_counter_path_is_removed(
+    zk, other_zk, zkfence_namespace, token, wait_for_removal, temporary
+):
     lock = f"{zkfence_namespace}/locks/a"
     with FencedLock(zk, "a", namespace=zkfence_namespace, temporary=True) as grant:
         other_zk.create(f"{lock}/pin")  # keeps the server from removing the lock's node
@@ -124,7 +126,9 @@ def test_interrupted_creation_leaves_no_nodes(zk, token, prepare, faults, wait_f
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
-def test_creation_survives_lost_transaction(zk, token, prepare, wait_for_removal, monkeypatch, is_applied):
+def test_lock_creation_survives_connection_loss_during_transaction(
+    zk, token, prepare, wait_for_removal, monkeypatch, is_applied
+):
     send, until_loss = Driver._send, count(1)
 
     def lossy_send(driver, batch):
@@ -188,7 +192,7 @@ def test_creation_needs_no_retry_under_concurrent_lock_churn(zk, other_zk, zkfen
         FencedLock(zk, name, **options).acquire(timeout=TIMEOUT).release()
 
 
-def test_partly_removed_lock_reopens_despite_epoch_contention(
+def test_partly_removed_lock_is_recreated_despite_epoch_contention(
     zk, other_zk, zkfence_namespace, token, faults, wait_for_removal
 ):
     earlier = token(zk, "a", temporary=False)  # permanent, so the server keeps the lock's node
@@ -205,7 +209,7 @@ def test_partly_removed_lock_reopens_despite_epoch_contention(
     wait_for_removal()
 
 
-def test_partly_removed_lock_reopens_without_delete_permission(zk, zkfence_namespace, token):
+def test_partly_removed_lock_is_recreated_without_delete_permission(zk, zkfence_namespace, token):
     earlier = token(zk, "a", temporary=False)
     zk.delete(f"{zkfence_namespace}/locks/a/{earlier.epoch}")
     locks = f"{zkfence_namespace}/locks"

@@ -109,7 +109,8 @@ async def eventually(condition: Callable[[], bool], what: str) -> None:
 class CancelAt(Coroutine[Any, Any, T], Generic[T]):
     """A coroutine wrapper that cancels its task at the ``point``-th suspension (counting from 1).
 
-    With ``late``, it cancels in the loop iteration in which the awaited result arrives; otherwise, during the wait.
+    If ``late`` is true, the task is cancelled in the loop iteration in which the awaited result arrives. If it is
+    false, the task is cancelled while it is still waiting.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], point: int, *, late: bool) -> None:

@@ -90,7 +90,7 @@ async def test_cancellation_at_any_await_leaves_no_node(
             point += 1
         elif cancelled:
             break
-        # Otherwise all responses were ready and the task never suspended, so retry the same point.
+        # In the remaining case, all responses were ready and it never suspended. Retry the same point.
     assert cancelled
 
 

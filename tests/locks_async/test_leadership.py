@@ -52,7 +52,9 @@ async def test_outage_ends_term_and_new_term_follows(
     assert tokens[0] < tokens[1]
 
 
-async def test_until_event_stops_standby(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+async def test_setting_until_event_stops_waiting_for_leadership(
+    lock: FencedLock, other: FencedLock, nodes: Nodes
+) -> None:
     stopping = asyncio.Event()
     async with lock as grant:
         standing_by = asyncio.create_task(anext(aiter(Leadership(other, until=stopping)), None))

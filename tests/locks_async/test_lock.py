@@ -125,7 +125,7 @@ async def test_timeout_raises_and_leaves_no_node(lock: FencedLock, other: Fenced
             await other.acquire(timeout=0)
 
 
-async def test_timeout_names_holder_or_raises_no_answer(
+async def test_timeout_error_names_holder_or_reports_no_response(
     lock: FencedLock, other: FencedLock, zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with lock as grant:

@@ -74,5 +74,5 @@ async def test_cancellation_at_any_await_leaves_no_node(locks: FencedLocks, node
             point += 1
         elif cancelled >= 4:  # one acquire and one release for each of the two locks
             break
-        # Otherwise a response was ready and the task suspended less often, so retry the same point.
+        # In the remaining case, a response was ready and it suspended less often. Retry the same point.
     assert cancelled >= 4

@@ -112,7 +112,7 @@ async def test_plain_kazoo_client_does_not_block_loop_on_hung_server(
     assert monitor.longest < STALL
 
 
-async def test_pipe_filled_by_other_requests_does_not_block_loop(
+async def test_full_wakeup_pipe_does_not_block_event_loop(
     zkfence_zk: KazooClient, zkfence_namespace: str, zkfence_ensemble: LocalEnsemble, nodes: Nodes
 ) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
@@ -179,7 +179,7 @@ async def use(lock: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", [FencedLock, FencedReadLock])
-async def test_new_waiters_share_child_listings(
+async def test_new_waiters_share_get_children_requests(
     zkfence_zk: KazooClient, zkfence_namespace: str, nodes: Nodes, requests: list[Operation], kind: Any
 ) -> None:
     before = listings()
@@ -202,7 +202,7 @@ async def test_concurrent_creation_of_locks_rarely_conflicts(
     assert len(openings) < 150  # each conflict adds a retry to the 100 transactions
 
 
-async def test_new_request_does_not_overtake_woken_task() -> None:
+async def test_request_limit_serves_woken_task_before_new_task() -> None:
     session = Session.of(client := KazooClient("127.0.0.1:1"))
     limit = RequestLimit.of(session)
     reserved: list[str] = []

@@ -51,7 +51,10 @@ def bare(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Environment:
 
 @pytest.fixture(scope="session")
 def from_git(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """An environment installed from a git URL with a snapshot of this tree, including uncommitted changes."""
+    """An environment in which zkfence was installed from a git URL.
+
+    The repository is a snapshot of this tree, including uncommitted changes.
+    """
     if not shutil.which("git"):
         pytest.skip("git is not installed")
     repository = tmp_path_factory.mktemp("repository")

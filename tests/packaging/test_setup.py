@@ -16,8 +16,9 @@ _TOOLS = ["cat", "cmp", "dirname", "mkdir", "sed", "sh", "uname"]
 
 @pytest.fixture
 def machine(tmp_path: Path) -> Path:
-    """A directory with the scripts and a minimal ``bin`` for PATH: non-root, and without sudo, Python, Java or
-    Redis.
+    """A simulated machine with the setup scripts and a minimal ``bin`` directory for PATH.
+
+    The user is not root, and sudo, Python, Java and Redis are missing.
     """
     tools = tmp_path / "bin"
     tools.mkdir()

@@ -62,7 +62,7 @@ def test_wheel_includes_docs_referenced_in_messages(bare: Environment) -> None:
     assert bare.run("zkfence", "docs", "changelog").stdout.startswith("# Changelog\n")
 
 
-def test_wheel_contains_only_both_packages(wheel: Path) -> None:
+def test_wheel_contains_only_zkfence_and_receivers_packages(wheel: Path) -> None:
     names = {path.name for path in zipfile.Path(wheel).iterdir()}
 
     assert {name for name in names if not name.endswith(".dist-info")} == {"zkfence", "zkfence_receivers"}

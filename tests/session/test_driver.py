@@ -1,4 +1,4 @@
-"""Tests for `is_from_leader`, which distinguishes responses that prove the session alive from client-side errors."""
+"""Tests for `is_from_leader`, which distinguishes responses that confirm a live session from client-side errors."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def denied(cause: Exception) -> AccessDenied:
 
 
 @pytest.mark.parametrize("answer", [None, NoNode(), NodeExists(), BadVersion(), NotEmpty(), denied(NoAuthError())])
-def test_leader_response_proves_session_is_alive(answer: object) -> None:
+def test_leader_response_confirms_session_is_alive(answer: object) -> None:
     assert is_from_leader(answer)
 
 
@@ -32,5 +32,5 @@ def test_leader_response_proves_session_is_alive(answer: object) -> None:
         OSError(),
     ],
 )
-def test_client_side_error_does_not_prove_session_is_alive(answer: object) -> None:
+def test_client_side_error_does_not_confirm_session_is_alive(answer: object) -> None:
     assert not is_from_leader(answer)

@@ -108,7 +108,7 @@ def test_lease_is_safe_for_short_sessions_and_ticks(
 
 
 @given(timeouts, st.floats(0, 100))
-def test_first_write_after_idle_period_confirms_earlier_ping(timeout, idle):
+def test_first_write_after_idle_period_starts_lease_from_earlier_ping(timeout, idle):
     lease, interval = Lease(), timeout / 6 * 1.1
     lease.connected(0.0, 0.0)
     for ping in range(int(idle / interval) + 1):
@@ -121,7 +121,7 @@ def test_first_write_after_idle_period_confirms_earlier_ping(timeout, idle):
         assert lease.ends_at(timeout) - clock > 0.48 * timeout
 
 
-def test_pause_while_idle_shortens_next_lease():
+def test_gap_between_pings_shortens_next_lease():
     lease = Lease()
     lease.touched(0.0, 0.0, 10.0)
     lease.touched(9.0, 9.0, 10.0)
@@ -131,7 +131,7 @@ def test_pause_while_idle_shortens_next_lease():
 
 @given(timeouts, st.floats(0, 1))
 @example(10.0, 0.72)
-def test_lease_sufficient_for_grant_can_be_renewed_in_time(timeout, pause):
+def test_lease_of_new_grant_leaves_time_for_heartbeats(timeout, pause):
     lease, clock = Lease(), pause * timeout
     lease.connected(0.0, 0.0)
     lease.proved(clock, clock, timeout)
@@ -154,7 +154,7 @@ def test_lease_is_not_renewed_immediately_after_long_pause() -> None:
     assert lease.ends_at(10.0) == pytest.approx(14.0 + 9.9)
 
 
-def test_write_latency_does_not_count_toward_write_spacing() -> None:
+def test_interval_between_writes_excludes_response_latency() -> None:
     """Both writes may have reached the follower between the same two polls by the leader."""
     lease = Lease()
     lease.proved(0.0, 1.0, 10.0)
@@ -168,7 +168,7 @@ def test_write_latency_does_not_count_toward_write_spacing() -> None:
 def test_lease_starts_at_connect_once_confirmed_by_write(
     timeout: float, apart: float, out: float, back: float, timeline: list[Request]
 ) -> None:
-    """Only a later write proves that the leader knows about the connection."""
+    """The connection counts only after a later write confirms that the leader knows about it."""
     lease = Lease()
     leader = Leader(timeout, connected_at=apart + out)
     lease.connected(apart, apart + out + back)
@@ -188,7 +188,7 @@ def test_write_sent_before_connect_does_not_confirm_connection() -> None:
 
 
 @pytest.mark.parametrize(("timeout", "tick"), [(30.0, 6.0), (12.0, 6.0), (6.0, 3.0), (0.4, 0.2)])
-def test_two_writes_within_one_poll_interval_start_no_lease(timeout: float, tick: float) -> None:
+def test_two_writes_within_one_leader_poll_do_not_start_lease(timeout: float, tick: float) -> None:
     lease, leader = Lease(), Leader(timeout, first_poll=-0.01 * tick, tick=tick)
     leader.arrivals += [0.0, 0.48 * tick]
     lease.proved(0.0, 0.0, timeout)
@@ -228,7 +228,7 @@ def test_memory_is_bounded_under_many_writes() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0, 20), durations(1.0)), min_size=1, max_size=8))
-def test_out_of_order_reports_never_shorten_lease(writes: list[tuple[float, float]]) -> None:
+def test_out_of_order_responses_never_shorten_lease(writes: list[tuple[float, float]]) -> None:
     lease = Lease()
     ends = []
     for sent_at, taken in writes:
@@ -237,7 +237,7 @@ def test_out_of_order_reports_never_shorten_lease(writes: list[tuple[float, floa
     assert ends == sorted(ends)
 
 
-def test_write_soon_after_previous_confirms_new_connection() -> None:
+def test_first_write_after_reconnect_extends_lease_immediately() -> None:
     """Without a reconnect, a write this close to the previous one would not extend the lease."""
     lease = Lease()
     lease.connected(5.0, 5.0)

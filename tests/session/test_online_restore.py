@@ -45,7 +45,7 @@ def discard_watches(client):
         result.get(timeout=TIMEOUT)
 
 
-def test_reissued_sequence_number_does_not_imply_free_lock(zkfence_ensemble, zkfence_namespace, clients):
+def test_try_acquire_detects_holder_when_sequence_number_is_reissued(zkfence_ensemble, zkfence_namespace, clients):
     zk, other_zk = (clients(zkfence_ensemble.hosts, timeout=30) for _ in range(2))
     lock, other = (FencedLock(each, "a", namespace=zkfence_namespace) for each in (zk, other_zk))
     for _ in range(5):
@@ -107,7 +107,7 @@ def test_restore_notifies_holder_and_waiter_takes_over(server, clients):
     zk.stop(), other_zk.stop()
 
 
-def test_lock_acquired_after_restore_is_not_seen_as_free(server, clients):
+def test_try_acquire_detects_holder_that_acquired_after_restore(server, clients):
     zk, other_zk = (clients(server.hosts, timeout=30) for _ in range(2))
     lock = FencedLock(zk, "a")
     for _ in range(4):

@@ -15,7 +15,7 @@ from zkfence._session._session import Session
 from zkfence.testing import LocalEnsemble
 
 
-def test_reconnect_removes_only_untracked_own_contenders(
+def test_reconnect_removes_only_orphaned_lock_nodes_of_own_session(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     with zkfence.connect(zkfence_ensemble.hosts, session_timeout=30.0) as zk:

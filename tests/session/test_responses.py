@@ -49,7 +49,7 @@ def test_mismatched_response_is_reported(operation: Operation) -> None:
     assert "use zkfence.connect()" in str(result)
 
 
-def test_mismatched_response_fails_all_sharers_of_listing() -> None:
+def test_mismatched_response_fails_all_coalesced_requests() -> None:
     first, joined = BatchResponse(1, lambda answers: None), BatchResponse(1, lambda answers: None)
     first.replies[0] = shared = SharedResponseSlot(first)
     assert shared.join(joined.replies[0])

@@ -72,7 +72,8 @@ class Checker:
         self.grants = self.downgrades = self.zombies = self.refusals = self.changes = self.retirements = 0
         self._issued: defaultdict[int, int] = defaultdict(int)  # keyed by the czxid of /epoch
         self._tokens: set[tuple[str, str, Token]] = set()
-        self._highest: defaultdict[tuple[str, str, str], int] = defaultdict(int)  # highest live token per prefix
+        # The highest token granted with a live node, keyed by namespace, lock name and node prefix.
+        self._highest: defaultdict[tuple[str, str, str], int] = defaultdict(int)
         self._claimed: defaultdict[str, int] = defaultdict(int)  # highest accepted token per resource
         self._written: defaultdict[str, int] = defaultdict(int)
         self._retired: dict[str, Token] = {}  # the token of each resource's last retired mark
@@ -113,7 +114,8 @@ class Checker:
         self.downgrades += before is not None
         name, token, namespace = granted.attempt.lock_name, granted.token, granted.namespace_id
         holding = Holding(worker, granted, attempts, [(each.path, each.czxid) for each in attempts])
-        family = name.partition("#")[0]  # eviction identifies a semaphore's slots by token
+        # Tokens must be unique across a semaphore's slots, because breaking a lock identifies the slot by its token.
+        family = name.partition("#")[0]
         if before is None and (namespace, family, token) in self._tokens:
             raise Violation("tokens are unique", f"{worker} has {token.dotted}, which was granted before")
         self._tokens.add((namespace, family, token))
@@ -164,7 +166,7 @@ class Checker:
         return [holding for holding in self.holdings if all(self._is_live(*node) for node in holding.nodes)]
 
     def _check_turn(self, worker: str, attempt: Attempt) -> None:
-        """Check that the attempt's node existed without a blocker ahead of it at some point."""
+        """Check that, at some point, the attempt's node existed and no earlier contender blocked it."""
         number = int(attempt.path[-10:])
         for zxid in range(self._leader.zxid, attempt.czxid - 1, -1):
             state = self._leader.states[zxid]
@@ -178,7 +180,7 @@ class Checker:
     def _is_freed(self, zxid: int, attempt: Attempt, number: int) -> bool:
         """Return whether the next transaction is a recursive deletion that removes the blockers before this node.
 
-        For a handoff, it counts as single deletions in that order, which is how many tools send it.
+        Such a transaction is treated as a series of single deletions, because many tools delete a tree that way.
         """
         changes = self._leader.changes[zxid + 1] if zxid < self._leader.zxid else []
         if attempt.counter not in changes:
@@ -205,7 +207,7 @@ class Checker:
     def check_waiting(self, worker: str, attempt: Attempt) -> None:
         """Check that a worker that is still waiting when the simulation is idle is really blocked."""
         if not attempt.path:
-            return  # waiting for a closing node to be deleted
+            return  # the worker waits for a node at the sequence limit to be deleted
         if not self._is_live(attempt.path, attempt.czxid):
             raise Violation("a waiter has a node", f"{worker} waits without a node")
         if not is_blocked(self._leader.tree, attempt, int(attempt.path[-10:]), self._ceiling):
@@ -217,7 +219,7 @@ class Checker:
             raise Violation("no node is leaked", ", ".join(left))
 
     def _is_rollover(self, zxid: int) -> bool:
-        """Return whether the transaction deleted a closing node, and so could not create the first contender."""
+        """Return whether the transaction was an epoch rollover, which deletes a node and creates no first contender."""
         return any(parse_node_name(path.rpartition("/")[2]) for path in self._leader.changes[zxid])
 
     # --- receiver invariants ----------------------------------------------------------------------------------------

@@ -40,7 +40,8 @@ class Client:
         self.latency, self.lag = world.profile.links[number]
         self.throttled_until = 0.0
         self._last_zxid = 0  # highest zxid seen in a response
-        self._pending: list[Request] = []  # pending until the session's state is known
+        # Requests that stay unresolved until the client learns whether its session has expired.
+        self._pending: list[Request] = []
 
     def remaining(self) -> float:
         """Return the remaining lease time, or occasionally 0 to force a write that confirms the grant."""
@@ -159,7 +160,7 @@ class Client:
         elif held is not None:
             self._verify([held])
         seals = self._seals_by_path.pop(path, None)
-        if path not in self._leaving:  # otherwise `left` notifies the waiters
+        if path not in self._leaving:  # For a node that its holder is deleting, `left` notifies the waiters instead.
             self._notify_tasks(path, core.Deleted(path, seals[-1]) if seals and isinstance(path, Deletion) else None)
 
     def left(self, holder: core.PastHolder, *, deleted: bool) -> None:

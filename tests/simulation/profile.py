@@ -75,7 +75,7 @@ class Profile:
     drop_rate: float
     duplicate_rate: float
     faults: Sequence[Fault]
-    legacy: int = 0  # number of clients that use the protocol of earlier releases
+    legacy: int = 0  # number of clients that use the protocol of older zkfence versions
     shares: bool = False  # non-legacy clients use shared epochs from the start
     names: str = ""  # one-letter lock names that each acquisition picks from
     temporary: float = 0.0  # probability that a non-legacy acquisition creates container nodes
@@ -156,7 +156,10 @@ def _random_profile(random: Random) -> Profile:
 
 
 def _faults(random: Random, kinds: Sequence[str], events: Sequence[str], number: int, latest: int) -> Sequence[Fault]:
-    """Draw ``number`` faults with trigger counts up to ``latest``, or ten times that for the frequent "step"."""
+    """Draw ``number`` random faults, each injected at the n-th occurrence of its trigger.
+
+    n is at most ``latest``. For the frequent "step" trigger, the limit is ten times higher.
+    """
     faults = []
     for _ in range(number):
         event = random.choice(events)
@@ -251,7 +254,7 @@ def _tidied(random: Random) -> dict[str, Any]:
 
 
 def _openings(random: Random) -> dict[str, Any]:
-    """Return a theme in which one client repeatedly opens two locks concurrently during namespace repairs."""
+    """Return a theme in which one client repeatedly creates two locks concurrently during namespace repairs."""
     return {
         "clients": 1,
         "workers": 4,
@@ -351,7 +354,7 @@ def _cached(random: Random) -> dict[str, Any]:
 
 
 def _overtaken(random: Random) -> dict[str, Any]:
-    """Return a theme in which a lock is opened, granted and deleted between two requests of a slow client."""
+    """Return a theme in which a lock is created, granted and deleted between two requests of a slow client."""
     return {
         "clients": 2,
         "workers": 2,
@@ -366,7 +369,7 @@ def _overtaken(random: Random) -> dict[str, Any]:
 
 
 def _floors(random: Random) -> dict[str, Any]:
-    """Return a theme in which floors are repeatedly computed while clients open, roll and lose locks."""
+    """Return a theme in which floors are repeatedly computed while locks are created, rolled over and lost."""
     events = ("multi", random.choice((*_WRITE_EVENTS, "grant", "step")))
     return {
         "clients": 3,

@@ -72,7 +72,7 @@ class Store:
     def _arrive(self, pending: PendingRequest) -> None:
         request = pending.request
         record = self._disk.get(request.resource, Record())
-        # With retirement, the data is in the user's own tables and outlives the marks.
+        # If marks can be retired, the data is modelled as being in the user's tables, where it outlives the marks.
         data_present = record.data is not None and not self._world.profile.retires
         floor = floor_of(self._floors, request.stamp.lock)
         try:

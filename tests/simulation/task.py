@@ -33,7 +33,7 @@ class WaitIdle(NamedTuple):
 
 
 INTERRUPTED: Final = "interrupted"  # the result of a cancelled effect
-_CHANGED: Final = object()  # replaced by the fired watches when the task resumes
+_CHANGED: Final = object()  # sentinel that is replaced by the fired watches when the task resumes
 
 
 class Task:

@@ -70,7 +70,7 @@ class Worker:
     # --- locking ----------------------------------------------------------------------------------------------------
 
     def _share(self) -> Steps:
-        """Obtain a shared epoch, as after losing the compare-and-set for some other name."""
+        """Obtain a shared epoch, as if the client had lost the race for an epoch while creating another lock."""
         with suppress(core.SessionLost):
             namespace = yield from find_namespace(LAYOUT, self._client, self._world.fresh_id)
             if namespace.shared is None:
@@ -132,7 +132,7 @@ class Worker:
                 attempt.session_lost()
 
     def _downgrade(self, holding: Holding) -> Steps:
-        """Downgrade to a read lock and hold it. Return the new holding, or the old one if the downgrade fails."""
+        """Downgrade to a read lock and hold it. Return the new `Holding`, or the old one if the downgrade fails."""
         world, client, granted, attempts = self._world, self._client, holding.granted, holding.attempts
         if granted.attempt.kind is not EXCLUSIVE or len(attempts) > 1 or not granted.attempt.path:
             return holding

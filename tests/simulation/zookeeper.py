@@ -235,7 +235,8 @@ class Connection:
         self.requests: deque[Request] = deque()
         self.out: deque[str | tuple[Request, object, int]] = deque()  # events, and responses with their view
         self.watches: set[str] = set()
-        self.is_serving = self.is_delivering = self.is_advancing = False  # whether that step is already scheduled
+        # Each flag is true while the corresponding step is scheduled.
+        self.is_serving = self.is_delivering = self.is_advancing = False
 
     def advance(self, zxid: int) -> None:
         """Advance the view to ``zxid`` and queue the watch events that fire."""

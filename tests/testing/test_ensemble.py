@@ -120,7 +120,7 @@ def test_no_quorum_without_majority(ensemble3: LocalEnsemble) -> None:
         ensemble3.leader(timeout=0.0)
 
 
-def test_role_ignores_other_process_on_dead_server_port(one_node: LocalEnsemble) -> None:
+def test_role_ignores_unrelated_process_listening_on_server_port(one_node: LocalEnsemble) -> None:
     [node] = one_node.nodes
     node.kill()
     with socket.create_server(("127.0.0.1", node.port)) as listener:

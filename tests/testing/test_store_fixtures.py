@@ -42,7 +42,7 @@ def test_store_is_reset_and_tables_stay_protected(request, kind, outbox, run):
     store = request.getfixturevalue(f"zkfence_{kind}_store")
     with request.getfixturevalue(f"zkfence_{kind}").connect(autocommit=True) as connection:
         cursor = connection.cursor()
-        # succeeds only in the first run
+        # The table is created in the first run and already exists in the second.
         with contextlib.suppress(psycopg.errors.DuplicateTable, pymysql.OperationalError):
             cursor.execute("CREATE TABLE orders (id integer)")
             store.protect("orders", resource="order-{id}")

@@ -76,7 +76,7 @@ def test_sync_lock_operations_are_recorded(
     assert operations[0].token == operations[1].token == grant.token
 
 
-def test_interleaved_delegate_writes_are_valid(zk, zkfence_namespace, recorder, tmp_path):
+def test_interleaved_writes_of_grant_and_delegate_are_recorded_as_ok(zk, zkfence_namespace, recorder, tmp_path):
     store = recorder.receiver(MemoryReceiver())
     with recorder.lock(zkfence.FencedLock(zk, "a", namespace=zkfence_namespace)) as grant:
         handles = [store.claim("r", grant), store.claim("r", grant.delegate())]

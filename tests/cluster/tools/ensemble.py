@@ -98,8 +98,9 @@ class Ensemble:
         eventually(self._is_healthy, "all servers serve", within=TIMEOUT, every=0.1)
 
     def leader(self) -> Server:
-        """Wait for a leader and return it. Requires a healthy ensemble, since a partitioned leader may still claim
-        to lead.
+        """Wait for a leader and return it.
+
+        The ensemble must be healthy, because a partitioned server may still report itself as the leader.
         """
         leader = wait_until(self._find_leader, TIMEOUT)
         assert leader, "there is no leader"

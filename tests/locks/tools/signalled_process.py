@@ -183,7 +183,7 @@ class Worker:
         with zkfence.exit_on_signals(grace=0.3):
             report("holding")
             wait_for(grant.lost)
-        time.sleep(1.5)  # outlast the forced exit that applies without a handler
+        time.sleep(1.5)  # Sleep past the forced exit that would occur if the application had no signal handler.
         report("host continues")
 
     def swallowed(self) -> None:
