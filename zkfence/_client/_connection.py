@@ -71,7 +71,7 @@ class StoppableConnection(SearchingConnection):
         """Close the sockets. If the connection thread is still running, it closes them when it exits."""
         routine = self._connection_routine
         if routine is not None:
-            # set before is_alive() is checked, so that one of the threads sees it and closes
+            # Set the flag before checking is_alive(), so that at least one of the two threads closes the sockets.
             self._close_on_exit = True
             if routine.is_alive():
                 return

@@ -61,7 +61,7 @@ class Config:
     keyfile_password: str | None = field(default=None, repr=False)
     check_hostname: bool = True
     verify: bool = True
-    # secrets that were configured in the environment
+    # The secrets that were configured through environment variables.
     secrets: Mapping[str, Secret] = field(default_factory=dict, repr=False, compare=False)
 
     def credentials(self) -> tuple[Sequence[tuple[str, str]], Mapping[str, str] | None]:

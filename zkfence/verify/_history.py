@@ -126,7 +126,7 @@ def _parse(lines: list[bytes]) -> Iterator[dict[str, Any] | None]:
         events = json.loads(b"[" + b",".join(lines) + b"]", parse_float=_number)
     except ValueError:
         events = []
-    # if the batch failed, parse each line to locate the error
+    # If parsing the batch failed, parse each line separately to locate the error.
     return iter(events) if len(events) == len(lines) else map(_event, lines)
 
 
