@@ -52,15 +52,15 @@ _MAX_BACKOFF_EXPONENT: Final = 12  # limits the retry delay to 4096 seconds
 _MAX_ERROR_LENGTH: Final = 1000
 _BATCH_SIZE: Final = 10  # entries whose bodies are loaded together
 _MIN_RETRY_SLICE: Final = 0.25  # seconds
-_MAX_RETRY_SLICE: Final = 2.0  # so that one stalled scan does not postpone retries for minutes
-_SLICE_RATIO: Final = 4  # ratio of time spent on new entries to retries, and on retries to scans
-# Prefixes ``error`` during an attempt, so that the next relay detects a crash. Older relays just overwrite it.
+_MAX_RETRY_SLICE: Final = 2.0  # seconds; keeps one slow scan from postponing retries for minutes
+_SLICE_RATIO: Final = 4  # time budget of new entries relative to retries, and of retries relative to scans
+# Prefix of the ``error`` column during an attempt, so that the next relay detects a crash. Old versions overwrite it.
 _IN_FLIGHT: Final = "[in flight] "
 _KEY: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
-# A transaction() locks the mark of its resource, so the ids of one resource are in commit order. Across resources they
-# are not, and users unblock entries with plain SQL, so a scan cannot resume where the last one stopped. It has to skip
-# every blocked entry, so it returns many keys to amortize that cost.
+# A transaction() locks the mark of its resource, so the ids of one resource are in commit order. A scan still cannot
+# resume where the last one stopped: ids of different resources commit in any order, and users unblock entries with
+# plain SQL. Each scan has to skip every blocked entry, so it returns many keys to amortize that cost.
 _NEW: Final = """
     SELECT {key} FROM {outbox} AS o WHERE o.sent IS NULL AND o.resource NOT IN ({blocked}) ORDER BY o.id LIMIT 10000"""
 _DUE: Final = "SELECT {key} FROM {outbox} AS o WHERE o.due <= {now} ORDER BY o.due LIMIT 10000"
@@ -279,7 +279,7 @@ class Outbox:
         table = self._table
         if hasattr(table.store, "check"):  # SQLite is checked when it is opened
             table.store.check()
-        table.run_query(_CHECK_PRIVILEGE)  # without the privilege, each restart would resend the first entry
+        table.run_query(_CHECK_PRIVILEGE)  # fail early; without UPDATE, each restart would resend the first entry
         for term in leadership:
             try:
                 with term as grant:
@@ -311,7 +311,7 @@ class Outbox:
 
 
 class _Table:
-    """Runs the queries above in one database's dialect."""
+    """Runs the outbox queries in one database's dialect."""
 
     def __init__(self, store: SqlReceiver, database: OutboxBackend) -> None:
         self.store = store
@@ -326,7 +326,7 @@ class _Table:
         return [_text(key) for (key,) in self.run_query(query, *keys)]
 
     def entries(self, query: str, *keys: str) -> Iterator[tuple[OutboxEntry, bool]]:
-        """Yield each entry, and whether it has an attempt with no recorded result."""
+        """Yield each entry with a flag that is true if its last attempt has no recorded result."""
         for key, name, body, tries, column, set_aside in self.run_query(query, *keys):
             resource, text = self.database.resource_of(name), _text(column or "")
             error = None if column is None or text == _IN_FLIGHT else text.removeprefix(_IN_FLIGHT)
@@ -336,7 +336,7 @@ class _Table:
 
 @dataclass
 class _Relay:
-    """Sends entries for one term."""
+    """Sends entries for one leadership term."""
 
     table: _Table
     term: Term
@@ -347,7 +347,7 @@ class _Relay:
     blocked: set[str] = field(default_factory=set)  # resources with a failure since the last scan
 
     def run(self) -> None:
-        """Alternate between retries and new entries. Slices are timed, because a failing call often times out."""
+        """Alternate between retries and new entries. Each gets a time limit, because failing sends can be slow."""
         pause = 0.0
         while self.term.lasts(pause):
             due = self._scan(_DUE)
@@ -434,7 +434,7 @@ class _Relay:
         return _SET_FAILED, (text, str(pause), entry.key)
 
     def _to_bytes(self, response: object) -> bytes | None:
-        """Convert a response to bytes and truncate it, so that an unstorable one does not cause a resend."""
+        """Convert a response to bytes and truncate it, so that storing it cannot fail and cause a resend."""
         if response is None:
             return None
         if not isinstance(response, bytes | bytearray | memoryview):
@@ -468,7 +468,8 @@ def _batches(keys: list[str]) -> Iterator[list[str]]:
 
 def _database_of(store: object) -> OutboxBackend | None:
     for path, receiver in _STORES.items():
-        package = sys.modules.get(f"{__package__}.{path}")  # if it was never imported, store is not its instance
+        # Check only modules that are already imported, to avoid importing unused drivers.
+        package = sys.modules.get(f"{__package__}.{path}")
         if package is not None and isinstance(store, getattr(package, receiver)):
             module = import_module(f"{__package__}.{path.partition('.')[0]}._outbox")
             database: OutboxBackend = module.OutboxBackend(store, _RELAY)

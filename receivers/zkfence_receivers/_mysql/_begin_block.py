@@ -1,7 +1,7 @@
 """Opens a ``transaction()`` block: locks its marks in order and records its requests in them.
 
-The marks are written first, so that any COMMIT includes them. A savepoint follows, whose absence later shows that the
-user's SQL has ended the transaction.
+The marks are written first, so that any COMMIT includes them. Then a savepoint is set. If the savepoint is missing
+later, the user's SQL has ended the transaction.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class BlockOpener:
     def run(self) -> list[Mark]:
         """Open the block and return the stored marks. Raises a PyMySQL error only if it is retryable."""
         with translated(self.block.resource):
-            if self.session.named_locks is not None:  # on a retry, the deadlock's winner is waiting for these locks
+            if self.session.named_locks is not None:  # retry after a deadlock: another session waits for these locks
                 self.session.release("ROLLBACK")
             return self.session.start(self._try_fast_path) or self._slow_path()
 

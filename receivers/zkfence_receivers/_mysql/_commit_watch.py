@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 _METHODS: Final = ("query", "commit", "begin", "autocommit")  # cursors of both drivers call query()
-# Functions and triggers cannot commit. A semicolon may start a second statement.
+# Matches a single statement that cannot commit. Any functions and triggers that it runs cannot commit either.
 _CANNOT_COMMIT: Final = re.compile(
     r"[\s(]*(SELECT|INSERT|UPDATE|DELETE|REPLACE|WITH|DO|SHOW|SAVEPOINT|RELEASE|ROLLBACK)\b[^;]*+[;\s]*", re.IGNORECASE
 )

@@ -32,16 +32,17 @@ _DATABASE_AND_ENGINE: Final = """
 SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s)"""
 
 _in_use: Final[WeakSet[Connection]] = WeakSet()
-_inherited: Final[list[MySQLSession]] = []  # inherited through fork; mysqlclient would close them if garbage collected
+# Sessions inherited through fork. Keeping them here prevents mysqlclient from closing the parent's connections.
+_inherited: Final[list[MySQLSession]] = []
 
 
 class MySQLSession:
     """One connection, used by one thread at a time.
 
-    A session ``for_users`` runs the user's SQL, which may end the receiver's transaction. Later writes fail because the
-    session is READ ONLY or, after a deadlock, belong to a new transaction that is never committed.
+    If ``for_users`` is true, the session runs the user's SQL, which may end the receiver's transaction. Later writes
+    then fail because the session is READ ONLY. After a deadlock, they go to a transaction that is never committed.
 
-    ``named_locks`` are those that a block may hold, or ``None`` if there is nothing to `release`.
+    ``named_locks`` lists the named locks that a block may hold. It is ``None`` if there is nothing to `release`.
     """
 
     def __init__(self, connect: Connect, settings: MySQLSettings, *, for_users: bool) -> None:
@@ -76,7 +77,7 @@ class MySQLSession:
     def run_all(self, *statements: str) -> list[tuple[Any, ...]]:
         """Run rendered statements until one fails, and return all their rows. This takes one round trip on MariaDB.
 
-        The client's multi-statement option would also apply to the user's SQL, where it makes injections worse.
+        The driver's multi-statement option is not used, because it would make SQL injection in user code more harmful.
         """
         if len(statements) < 2 or not self._settings.has_compound_statements:
             return [row for statement in statements for row in self._execute(statement).fetchall()]
@@ -119,9 +120,9 @@ class MySQLSession:
         return not poll.poll(0)
 
     def named_lock(self, resource: str, timeout: int, *, hold: bool) -> str:
-        """Return SQL that is true once no other block on ``resource`` is open. With ``hold``, it keeps the lock.
+        """Return an SQL condition that waits for the resource's named lock. If ``hold`` is true, the lock is kept.
 
-        Take it after the row lock, as earlier releases do, because the server cannot detect a deadlock between the two.
+        Lock the row first, as older versions do, because the server cannot detect a deadlock between the two locks.
         """
         if hold and self.named_locks is None:
             self.named_locks = []
@@ -134,7 +135,7 @@ class MySQLSession:
         return f"GET_LOCK('{name}', {timeout})"
 
     def release(self, *first: str) -> None:
-        """Run ``first``, then clear the state that outlasts a block's transaction: named locks and its variable."""
+        """Run the statements in ``first``, then release the block's named locks and clear ``@zkfence_fenced``."""
         if self.named_locks is None:
             self.run_all(*first)
             return
@@ -144,7 +145,7 @@ class MySQLSession:
 
     @property
     def is_on_other_server(self) -> bool:
-        """Whether the receiver's connections use another server, where this session's commits are not visible."""
+        """Whether this session uses a different server than the receiver, which then cannot see its commits."""
         return False
 
     def commit(self) -> None:
@@ -230,8 +231,8 @@ def begin_statements(isolation: str) -> list[str]:
 
 
 def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[str, tuple[object, ...]]:
-    """Send bytes as ``X'…'``. Some drivers escape them as text, and in GBK or Shift JIS the backslash then becomes
-    part of a character, which corrupts the data or allows SQL injection.
+    """Send bytes parameters as hex literals. Some drivers escape bytes as text. In GBK or Shift JIS, the escaping
+    backslash can become part of a character, which corrupts the data or allows SQL injection.
     """
     placeholders = tuple("X%s" if isinstance(each, bytes) else "%s" for each in parameters)
     return statement % placeholders, tuple(each.hex() if isinstance(each, bytes) else each for each in parameters)
@@ -298,7 +299,7 @@ class MySQLSessionPool:
     def _release(self, session: MySQLSession, usable: bool) -> None:
         with self._lock:
             self._borrowed.discard(session)
-            if usable and not (self._closed or self._is_full()):  # nested requests exceed the limit
+            if usable and not (self._closed or self._is_full()):  # nested requests can exceed the limit
                 self._idle.append(session)
                 return
         session.close()

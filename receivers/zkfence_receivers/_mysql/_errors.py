@@ -17,7 +17,7 @@ LOCK_WAIT_TIMEOUT: Final = 1205
 # The transaction lost a deadlock or a Galera write conflict (1213), or the row changed after its snapshot (1020).
 _RETRYABLE: Final = (1213, 1020)
 _LOCK_TIMEOUTS: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # lock and statement timeouts
-# The server killed the session, or (2xxx) the client lost the connection, which mysqlclient still reports as open.
+# The server killed the session, or the client lost the connection (2xxx). mysqlclient may still report it as open.
 _DISCONNECTED: Final = (1053, 1927, 3169, 4031, 2006, 2013, 2055)
 _READ_ONLY: Final = (1290, 1836, READ_ONLY_TRANSACTION)
 _NO_TABLES: Final = (1046, 1049, 1054, 1146)
@@ -25,7 +25,6 @@ _ACCESS_DENIED: Final = (1044, 1045, 1142, 1143, 1227, 1698)
 
 
 def code_of(error: Exception) -> int:
-    """Return the MySQL error number, or 0 if there is none."""
     code = error.args[0] if error.args else 0
     return code if isinstance(code, int) else 0
 

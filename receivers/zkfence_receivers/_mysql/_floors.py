@@ -1,4 +1,4 @@
-"""Floors, which replace retired marks. Triggers enforce them, so they also apply to older workers."""
+"""Floors, which replace retired marks. Triggers enforce them, so they also apply to workers on older versions."""
 
 # ruff: noqa: S608  # the SQL is assembled from constants
 
@@ -30,8 +30,8 @@ CREATE TABLE IF NOT EXISTS zkfence_floors (
     prefix varbinary(512) NOT NULL PRIMARY KEY,
     token  bigint NOT NULL
 ) ENGINE = InnoDB"""
-# The row is locked by now, so the deletion of an earlier mark, and therefore its floor, is committed. A locking read
-# sees that floor at every isolation level.
+# The caller has locked the resource's row, so any retirement of an earlier mark has committed, and so has its floor. A
+# locking read sees that floor at every isolation level.
 _CHECK: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_floor(INOUT mark BLOB) READS SQL DATA SQL SECURITY DEFINER
 BEGIN
@@ -50,7 +50,8 @@ BEGIN
         SET mark = REPLACE(mark, CONCAT('"written":', 'null'), CONCAT('"written":"', lowest - 1, '"'));
     END IF;
 END"""
-# A claim inserts an empty row and then updates it. Only a block, which counts as a write, inserts a complete mark.
+# A claim inserts an empty row and then updates it. Only a transaction() block inserts a complete mark, and that mark
+# already records a write, so the insert trigger does not need to change it.
 _TRIGGERS: Final = (
     """\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_insert AFTER INSERT ON zkfence_resources FOR EACH ROW

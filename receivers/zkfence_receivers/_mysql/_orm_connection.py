@@ -26,7 +26,7 @@ class JoinedSession(MySQLSession):
             raise TypeError(WRONG_DRIVER.format(_DRIVERS, type(raw).__module__))
         if raw.get_autocommit():
             raise TypeError(AUTOCOMMIT)
-        if not joined.commits:  # idle_timeout is set per connection, and could not cover the outer transaction
+        if not joined.commits:  # idle_timeout is a session setting and would not cover the outer transaction
             raise TypeError(
                 "this SQLAlchemy session is bound to a connection with an open transaction, so the block could not "
                 "commit; nothing was changed. Give it an engine, or end that transaction first"

@@ -22,8 +22,6 @@ _NOT_ALLOWED: Final = (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR)
 
 
 class _BlockSession(MySQLSession):
-    """A session that wraps the connection of an open ``transaction()`` block."""
-
     def __init__(self, connection: Any, settings: MySQLSettings) -> None:
         super().__init__(lambda: connection, settings, for_users=True)
         self._connection = connection
@@ -43,7 +41,7 @@ class OutboxBackend:
 
     def __init__(self, store: MySQLReceiver, relay: str) -> None:
         self._store = store
-        self._settings = store._requests._settings  # has the database name after the first connection
+        self._settings = store._requests._settings  # its database name is set on the first connection
         self._relay = relay
 
     def is_connection(self, value: object) -> bool:

@@ -20,8 +20,8 @@ from ._errors import code_of
 from ._routines import STATEMENTS, UNSUITABLE_TABLE
 from ._settings import text_of
 
-# The old row is checked before the change. The new row is checked after it, when AUTO_INCREMENT, generated columns and
-# other triggers have settled its key.
+# The old row is checked before the change. The new row is checked after the change, because AUTO_INCREMENT, generated
+# columns and other triggers can still modify its key until then.
 _TRIGGERS: Final = {
     "update": ("BEFORE", "UPDATE", "OLD"),
     "delete": ("BEFORE", "DELETE", "OLD"),
@@ -105,7 +105,7 @@ def protected_tables(sessions: MySQLSessionPool) -> list[ProtectedTable]:
 def _protect_statements(table: str, prefix: str, resource: str, audit: bool) -> list[str]:
     """Return the statements that create the triggers. Each body is one statement, so no DELIMITER is needed.
 
-    MySQL cannot replace a trigger atomically, so a spare one covers the gap, even if the script is interrupted.
+    MySQL cannot replace a trigger atomically, so a temporary copy protects the table, even if the script is aborted.
     """
     template = Template.parse(resource)
     if not isinstance(audit, bool):
@@ -131,7 +131,7 @@ def _unprotect_statements(table: str, prefix: str) -> list[str]:
 
 
 def _check_statements(table: str, prefix: str, template: Template) -> list[str]:
-    """Return the preflight checks. The server accepts a trigger with an unusable procedure, then fails every write."""
+    """Return the checks to run first, because a trigger with an unusable procedure would make every write fail."""
     columns = [_literal(column) for column in template.columns] or ["''"]
     checks = [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', {column})" for column in columns]
     return ["CALL zkfence_guard(NULL, NULL, FALSE, NULL, FALSE, NULL)", *checks]
@@ -160,8 +160,8 @@ def _quoted(name: object) -> str:
 
 
 def _prefix(table: str, triggers: Iterable[str] = ()) -> str:
-    """Return the prefix of a table's trigger names. It is a hash, because the names are limited in length and must
-    be unique in the database. A renamed table keeps the prefix of its existing ``triggers``.
+    """Return the prefix of a table's trigger names. The table name is hashed, because trigger names are limited in
+    length and must be unique in the database. A renamed table keeps the prefix of its existing ``triggers``.
     """
     if table in _OWN_TABLES:
         raise ValueError(f"{table} belongs to the receiver and cannot be protected; pass one of your own tables")
@@ -183,7 +183,6 @@ def _names(sessions: MySQLSessionPool, query: str) -> list[list[str]]:
 
 
 def _run(sessions: MySQLSessionPool, statements: Iterable[str]) -> Any:
-    """Run the statements and return the rows of the last one."""
     try:
         with sessions.borrow() as session:
             cursor = session.run_first("DO 0")

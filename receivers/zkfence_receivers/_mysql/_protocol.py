@@ -42,7 +42,8 @@ def lock_marks(
 ) -> list[LockedRow]:
     """Begin a transaction and lock the rows of ``resources`` in order, creating those that are missing.
 
-    Waits for blocks that have left their transaction but still hold a named lock. A ``block`` keeps the named locks.
+    Also waits for each resource's named lock, which a block holds even after ending its own transaction. If ``block``
+    is true, the session keeps the named locks.
     """
 
     def begin() -> list[tuple[Any, ...]]:
@@ -89,7 +90,6 @@ class MySQLProtocol:
                     raise StoreFailed("", f"the migration failed and may be partly applied: {error}") from error
 
     def check(self) -> str:
-        """Check the server's settings and return its version."""
         with self._sessions.borrow() as session, translated(""):
             [found] = session.run_first("SELECT {1}").fetchall()
             self._settings.check_server("", found)
@@ -135,8 +135,8 @@ class MySQLProtocol:
             ) from error.error
 
     def read_outcome(self, block: TransactionBlock) -> tuple[list[Mark | None], list[Token | None]]:
-        """Wait for the block's transaction to end, and return its marks and the floors that reject its requests. If
-        the marks show a commit, rewrite one to make sure that the commit is durable.
+        """Wait for the block's transaction to end. Return the marks, and for each missing mark the floor if the
+        token is below it. If the block has committed, rewrite one mark to make sure that the commit is durable.
         """
         resources = [request.resource for request in block.requests]
         with self._sessions.borrow(resources) as session:
@@ -200,7 +200,7 @@ class MySQLProtocol:
                 [locked] = lock_marks(session, self._settings, [resource])
                 self.max_bytes = locked.max_bytes
                 request.check_fits(locked.max_bytes)
-                is_missing = request.claimed and locked.mark is None  # retired, or lost by the store
+                is_missing = request.claimed and locked.mark is None  # the mark was retired, or the store lost it
                 floor = floor_above(session, self._settings, request) if is_missing else None
                 decision = request.judge(locked.mark, data_present=bool(locked.mark or locked.has_data), floor=floor)
                 mark = decision.mark
@@ -215,7 +215,7 @@ class MySQLProtocol:
                     reply = Reply(existed=locked.has_data)
                     mark = with_reply(mark, request.stamp, EXISTED if reply.existed else ABSENT)
                     _put_both(session, resource, mark, None)
-                # skip an older reader's claim
+                # On Galera, do not rewrite the mark for an older reader's claim, which would abort a newer block.
                 elif not (self._settings.is_galera and request.stamp.token < mark.token):
                     _put_mark(session, resource, mark)
             session.commit()
@@ -236,7 +236,6 @@ class MySQLProtocol:
 
 
 def mark_of(resource: str, found: bytes | None) -> Mark | None:
-    """Parse a stored mark. Raises `MarkCorrupt` if it is invalid."""
     return None if found is None else Mark.from_json(found, resource)
 
 

@@ -1,9 +1,9 @@
 """The stored procedures: the admission rule for clients in any language, and the guard of protected tables.
 
-A trigger cannot identify its transaction, and user variables outlast it. So the fence appends
-``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the trigger accepts that entry only while the locked mark is
+A trigger cannot identify its transaction, and user variables outlast transactions. ``zkfence_fence`` therefore adds
+``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the trigger accepts that entry only while the mark is
 unchanged. Names are compared as bytes. The SQL has no backslashes, whose meaning depends on ``sql_mode``, and no colon
-before a word, which Alembic would take for a parameter.
+before a word, which Alembic would parse as a parameter.
 """
 
 # ruff: noqa: S608  # the SQL is assembled from constants
@@ -24,7 +24,7 @@ _MESSAGE: Final = "DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;"  # MySQL
 
 
 def _reject(reason: str, subject: str = "name") -> str:
-    """Return SQL that raises the error. A long name is truncated to leave room for the advice."""
+    """Return SQL that raises the error for ``reason``. A long resource name is truncated so that the message fits."""
     sqlstate, text = REJECTIONS[reason]
     shown = f"IFNULL(LEFT(CONVERT({subject} USING utf8mb4), {115 - len(text)}), 'NULL')"
     return (
@@ -34,7 +34,7 @@ def _reject(reason: str, subject: str = "name") -> str:
 
 
 def _require_transaction(subject: str) -> str:
-    """Return SQL that fails outside a transaction. It probes with a savepoint, as ``@@autocommit`` ignores BEGIN."""
+    """Return SQL that fails outside a transaction. It uses a savepoint, because ``@@autocommit`` ignores BEGIN."""
     return f"""BEGIN
         DECLARE EXIT HANDLER FOR 1305 BEGIN {_reject("autocommit", subject)} END;
         SAVEPOINT zkfence_probe;
@@ -168,8 +168,8 @@ BEGIN
     END IF;
 END"""
 
-# The bypass is a row that exists but is not committed. InnoDB updates a FULLTEXT index only on COMMIT, so a search
-# misses the row until then; a rollback removes it. No other state ends with the transaction on both servers.
+# A bypass is active while its row in this table is uncommitted. InnoDB updates a FULLTEXT index only on COMMIT, so a
+# full-text search reveals whether it is. No other state ends with the transaction on both MariaDB and MySQL.
 _BYPASSES: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     id      varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
@@ -200,8 +200,8 @@ CREATE TABLE IF NOT EXISTS zkfence_unfenced_writes (
     connection_id bigint unsigned NOT NULL
 ) ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"""
 
-# Only marks that this connection has fenced are locked, so an unfenced write never waits for a holder. ``template`` is
-# unused here; `protected_tables` reads it from the trigger's definition.
+# The guard locks only marks that this connection has fenced, so an unfenced write never waits for a lock holder. The
+# procedure does not use ``template``; `protected_tables` reads that argument from the trigger's definition.
 _GUARD: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_guard(
     target VARBINARY(256), template VARBINARY(255), audit BOOL, operation VARBINARY(6), needed BOOL, name LONGBLOB
@@ -233,8 +233,8 @@ guard: BEGIN
     END IF;
 END"""
 
-# A stored procedure, so that exported SQL runs the same checks. ``prefix`` begins the names of the table's triggers.
-# ``key_column`` is empty for a fixed resource, and NULL for `unprotect`, which accepts any engine.
+# These checks are a stored procedure, so that exported SQL runs them too. ``prefix`` is the prefix of the trigger
+# names. ``key_column`` is empty for a fixed resource name, and NULL for `unprotect`, which accepts any engine.
 _CHECK_TABLE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_table(
     target VARCHAR(64) CHARACTER SET utf8mb4, prefix VARBINARY(64), key_column VARCHAR(64) CHARACTER SET utf8mb4
@@ -273,5 +273,4 @@ STATEMENTS: Final = (_BYPASSES, _UNFENCED_WRITES, _FENCE, _END, _BYPASS, _GUARD,
 
 
 def script(*statements: str) -> str:
-    """Join the statements into a script for the ``mysql`` client."""
     return "".join(f"{each}$$\n" for each in ("DELIMITER ", *statements)) + "DELIMITER ;\n"

@@ -46,8 +46,8 @@ class MySQLSettings:
         return cls(int(lock_timeout), int(idle_timeout), durability == "verify")
 
     def for_session(self, *, for_users: bool) -> dict[str, int]:
-        """Return the session variables to set. MySQL has no timeout for idle transactions, so there ``wait_timeout``
-        disconnects any idle session.
+        """Return the session variables to set. MySQL has no timeout for idle transactions, so it gets
+        ``wait_timeout`` instead, which also disconnects sessions that are idle outside a transaction.
         """
         idle = "idle_transaction_timeout" if "idle_transaction_timeout" in self.variables else "wait_timeout"
         read_only = "transaction_read_only" if "transaction_read_only" in self.variables else "tx_read_only"
@@ -61,14 +61,14 @@ class MySQLSettings:
             "completion_type": 0,  # with CHAIN, a COMMIT would start a writable transaction that is never committed
         }
         if for_users and self.needs_named_lock:
-            chosen["wait_timeout"] = self.idle_timeout  # a stalled block may hold that lock outside a transaction
+            chosen["wait_timeout"] = self.idle_timeout  # a block may stall while holding only the named lock
         if self.is_galera:
             chosen["wsrep_sync_wait"] = 1  # this Galera node may lag behind the one that last wrote
         return chosen
 
     @property
     def is_galera(self) -> bool:
-        """Whether this is a Galera node. Row locks are then local, and a write aborts their holders on other nodes."""
+        """Whether this is a Galera node, where a write aborts transactions that lock the row on other nodes."""
         return self.variables.get("wsrep_on") == "ON"
 
     @property
@@ -79,8 +79,8 @@ class MySQLSettings:
 
     @property
     def has_compound_statements(self) -> bool:
-        """Whether to batch with ``BEGIN NOT ATOMIC … END``, which only MariaDB supports. Galera gets plain
-        statements, because it may abort one at any point, and its commits cost more than the round trips.
+        """Whether to batch statements with ``BEGIN NOT ATOMIC … END``, which only MariaDB supports. This is disabled
+        on Galera, which may abort a statement at any point, and where commits cost more than the round trips.
         """
         return "idle_transaction_timeout" in self.variables and not self.is_galera
 

@@ -28,8 +28,9 @@ MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 # Locks the row, whether it existed or not. A search for a missing row would lock the gap around it.
 ENSURE_ROW: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
-# Only locking reads precede the user's SQL, because a plain read would fix the snapshot before all marks are locked.
-# The values share a column, as PyMySQL parses column definitions slowly. The first is 1 if the named lock was free.
+# Use only locking reads before the user's SQL, because a plain read would take the snapshot before all marks are
+# locked. ``facts`` packs several values into one column, because PyMySQL parses column definitions slowly. Its first
+# value is 1 if the named lock was acquired.
 LOCK: Final = """
 SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS facts
 FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE"""
@@ -43,9 +44,9 @@ PUT_NEXT: Final = """
 UPDATE {0}.zkfence_resources SET mark = %s, data = %s, changes = changes + 1
 WHERE resource = %s AND mark = %s AND @@binlog_format <> 'STATEMENT' AND {2}"""
 
-# Fast paths for opening a block. They admit only the common cases; otherwise they fail, and `admit` decides. SQL has no
-# assertion outside stored programs, but ``~0 + 1`` overflows, which is an error in every ``sql_mode``.
-# `TAKE_OVER` applies if the resource is new, or was last written by an older holder of the same lock.
+# Fast paths for opening a block. They handle only the common cases and fail in all others, which go to the slow path.
+# To fail, they compute ``~0 + 1``, which overflows in every ``sql_mode``; SQL has no assertions outside stored
+# programs. `TAKE_OVER` succeeds if the resource is new, or was last written by an older holder of the same lock.
 TAKE_OVER: Final = """
 INSERT INTO {0}.zkfence_resources (resource, mark, changes) VALUES (%s, %s, 1) ON DUPLICATE KEY UPDATE
 changes = changes + (~0 + ((<token> BETWEEN 1 AND %s

@@ -58,22 +58,21 @@ class TransactionRunner:
             self._requests.cache.put(resource, mark)
 
     def database(self) -> str:
-        """Return the name of the database that contains the receiver's tables."""
         if not self._settings.database:
             self._requests.check()
         return self._settings.database[1:-1].replace("``", "`").replace("%%", "%")
 
     @contextlib.contextmanager
     def _join(self, joined: Joined) -> Iterator[MySQLSession]:
-        self.database()  # may connect, so call it before the slot, inside which it would bypass the limit
+        self.database()  # call before taking the slot, because a nested request would bypass the connection limit
         with self._sessions.limit.slot(counted=False), contextlib.closing(JoinedSession(joined, self._settings)) as one:
             yield one
 
     def _close(self, session: MySQLSession, block: TransactionBlock) -> None:
         """Commit the block. Raises a PyMySQL error if a conflict rolled the transaction back.
 
-        COMMIT has its own round trip. Otherwise a lost response would be indistinguishable from a lost request after a
-        partial commit by the user's SQL, and that block would be reported as complete.
+        COMMIT is sent separately from the savepoint check. If one request carried both and got no response, an earlier
+        partial commit by the user's SQL would be mistaken for the commit of the whole block.
         """
         self._release(session, block)
         try:
@@ -82,7 +81,7 @@ class TransactionRunner:
             self._resolve(session, block, error, committing=True)
 
     def _release(self, session: MySQLSession, block: TransactionBlock) -> None:
-        """Release the savepoint and named locks. If the transaction has already ended, raise its outcome."""
+        """Release the savepoint and named locks. Raises if the transaction has already ended."""
         try:
             if _has_ended(session):
                 self._resolve(session, block, None)
@@ -90,9 +89,9 @@ class TransactionRunner:
             self._resolve(session, block, error)
 
     def _explain(self, session: MySQLSession, block: TransactionBlock, error: Exception) -> None:
-        """Raise a more specific error than ``error``, the exception from the user's block, if there is one: the
-        block had ended its own transaction, or the holder was replaced after a stall or through another Galera node. If
-        ``error`` is unrelated to that outcome, add a note to it instead.
+        """Raise a more specific error than the user's ``error`` if the block ended its own transaction, or if a
+        newer holder took over after a stall or on another Galera node. If ``error`` has an unrelated cause, add a note
+        about the transaction's outcome instead.
         """
         cause = driver_error(error)
         code = 0 if cause is None else code_of(cause)
@@ -106,7 +105,7 @@ class TransactionRunner:
         elif cause is not None and is_lost(session.connection, cause):
             try:
                 self._resolve(session, block, ConnectionLost(cause))
-            except (StoreFailed, OutcomeUnknown) as outcome:  # no rejection explains the disconnect
+            except (StoreFailed, OutcomeUnknown) as outcome:  # there is no sign that the lock was lost
                 if isinstance(outcome, OutcomeUnknown) and session.watch.may_have_committed:
                     raise
                 error.add_note(str(outcome))
@@ -137,7 +136,7 @@ class TransactionRunner:
 def _has_ended(session: MySQLSession) -> bool:
     """Return whether the user's SQL has ended the transaction, which removes the savepoint. Raises `ConnectionLost`.
 
-    If it has not, the row locks suffice from here on, and the named locks are released.
+    If the transaction is still open, also release the named locks, because the row locks are sufficient from here on.
     """
     try:
         session.release("RELEASE SAVEPOINT zkfence")

@@ -57,7 +57,7 @@ CONNECTION_IN_USE: Final = (
     "the receiver has one connection, and a transaction() in this thread or task is using it. Use the block's "
     "connection, make the call after the block, or give the receiver a pool. Nothing was changed"
 )
-# Connections inherited through fork, which the child must not use. The references prevent psycopg's ResourceWarning.
+# Connections inherited through fork, which the child must not use. Keeping them here avoids a ResourceWarning.
 INHERITED: Final[list[Connection | AsyncConnection]] = []
 
 
@@ -88,8 +88,6 @@ class ConnectionSource(ABC):
 
 
 class PooledConnections(ConnectionSource):
-    """Connections from the user's pool."""
-
     def __init__(self, pool: ConnectionPool[Any]) -> None:
         self._pool = pool
         self._own_session: WeakKeyDictionary[Connection, bool] = WeakKeyDictionary()
@@ -194,7 +192,7 @@ class SingleConnection(ConnectionSource):
         return self._connection
 
     def renew(self) -> Connection:
-        """Open a temporary connection, to check the outcome of a transaction after the user's was lost."""
+        """Open a temporary connection to check a transaction's outcome after the user's connection was lost."""
         info = self._connection.info
         return psycopg.connect(**own_options(info.dsn), password=info.password or None)
 
@@ -211,7 +209,6 @@ _single_lock: Final = threading.Lock()
 
 
 def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> ConnectionSource:
-    """Return the connection source for a receiver's ``database`` argument. Raises TypeError or ValueError."""
     if isinstance(database, ConnectionPool):
         return PooledConnections(database)
     if isinstance(database, psycopg.Connection):
@@ -235,8 +232,8 @@ def limit_of(database: object, max_connections: int | None, timeout: float) -> C
 
 
 def check_conninfo(conninfo: str) -> str:
-    """Return the connection string, or raise ValueError without quoting it. libpq misparses a password that contains
-    @, : or /, and its errors would reveal part of it.
+    """Validate and return the connection string. The ValueError does not quote it: libpq misparses a password that
+    contains @, : or /, and libpq's own error message would reveal part of that password.
     """
     try:
         parts = conninfo_to_dict(without_driver(conninfo))
@@ -278,7 +275,6 @@ def has_own_session(connection: Connection) -> bool:
 
 
 def check_idle(closed: bool, status: int) -> None:
-    """Raise if the user's connection is closed or in a transaction."""
     if closed:
         raise psycopg.OperationalError("the connection passed to the receiver is closed")
     if status != TransactionStatus.IDLE:
@@ -325,7 +321,6 @@ class BorrowedConnection:
                         return send(connection, step, prepare)
 
     def finish(self) -> None:
-        """Roll back any open transaction and release the connection."""
         connection, self._connection = self._connection, None
         if connection is None:
             return

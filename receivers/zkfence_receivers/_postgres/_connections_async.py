@@ -1,4 +1,4 @@
-"""The asyncio version of `_connections`: connection sources, and the execution of protocol steps."""
+"""The asyncio version of `_connections`, which documents these classes and functions."""
 
 from __future__ import annotations
 
@@ -51,8 +51,6 @@ Cursor: TypeAlias = "psycopg.AsyncCursor[tuple[Any, ...]]"
 
 
 class ConnectionSource(ABC):
-    """A source of connections, each used by one task at a time. Raises psycopg errors."""
-
     borrowed = True  # the user owns the connections, so autocommit must be restored
 
     @abstractmethod
@@ -67,7 +65,6 @@ class ConnectionSource(ABC):
         """Return a connection to the source. It may be broken, but must not be in a transaction."""
 
     def prepare(self, connection: AsyncConnection) -> bool | None:
-        """Return psycopg's ``prepare`` argument, where ``None`` uses the connection's setting."""
         return False
 
     async def close(self) -> None:  # noqa: B027  # optional
@@ -75,8 +72,6 @@ class ConnectionSource(ABC):
 
 
 class PooledConnections(ConnectionSource):
-    """Connections from the user's pool."""
-
     def __init__(self, pool: AsyncConnectionPool[Any]) -> None:
         self._pool = pool
         self._own_session: WeakKeyDictionary[AsyncConnection, bool] = WeakKeyDictionary()
@@ -103,8 +98,6 @@ class PooledConnections(ConnectionSource):
 
 
 class OwnConnections(ConnectionSource):
-    """Opens connections on demand, and keeps up to ``limit`` for reuse. The receiver limits how many are in use."""
-
     borrowed = False
 
     def __init__(self, conninfo: Callable[[], str], limit: int) -> None:
@@ -156,8 +149,6 @@ class OwnConnections(ConnectionSource):
 
 
 class SingleConnection(ConnectionSource):
-    """A single connection supplied by the user. A lock serializes its use across tasks and receivers."""
-
     def __init__(self, connection: AsyncConnection) -> None:
         self._connection = connection
         self._lock = asyncio.Lock()
@@ -177,7 +168,6 @@ class SingleConnection(ConnectionSource):
         return self._connection
 
     async def renew(self) -> AsyncConnection:
-        """Open a temporary connection, to check the outcome of a transaction after the user's was lost."""
         info = self._connection.info
         return await psycopg.AsyncConnection.connect(**own_options(info.dsn), password=info.password or None)
 
@@ -193,7 +183,6 @@ _single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary
 
 
 def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> ConnectionSource:
-    """Return the connection source for a receiver's ``database`` argument. Raises TypeError or ValueError."""
     if isinstance(database, AsyncConnectionPool):
         return PooledConnections(database)
     if isinstance(database, psycopg.AsyncConnection):
@@ -209,7 +198,6 @@ def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> Connec
 
 
 async def has_own_session(connection: AsyncConnection) -> bool:
-    """Return whether the connection has a dedicated server process; see `_connections.has_own_session`."""
     try:
         cursor = await psycopg.AsyncCursor(connection, row_factory=tuple_row).execute(BACKEND_PID, prepare=False)
         pid_row = await cursor.fetchone()
@@ -220,8 +208,6 @@ async def has_own_session(connection: AsyncConnection) -> bool:
 
 
 class BorrowedConnection:
-    """A connection for one request, taken lazily on the first step. `finish` restores and releases it."""
-
     def __init__(self, connections: ConnectionSource) -> None:
         self._connections = connections
         self._connection: AsyncConnection | None = None
@@ -231,7 +217,6 @@ class BorrowedConnection:
         return self._connection or await self._take(self._connections.take)
 
     async def execute(self, step: Step) -> list[Result]:
-        """Execute a step. Raises `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejects it."""
         if isinstance(step, Reconnect):
             await self.finish()
             await self._take(self._connections.renew)
@@ -285,7 +270,6 @@ class BorrowedConnection:
 
 
 async def drive(steps: Steps[T], execute: Callable[[Step], Awaitable[list[Result]]]) -> T:
-    """Run a protocol generator to completion, passing each step to ``execute``."""
     try:
         step = next(steps)
         while True:
@@ -301,7 +285,6 @@ async def drive(steps: Steps[T], execute: Callable[[Step], Awaitable[list[Result
 
 
 async def send(connection: AsyncConnection, step: Send, prepare: bool | None = False) -> list[Result]:
-    """Execute the statements, in one round trip if libpq supports pipelines. psycopg sends BEGIN when needed."""
     statements = (*step.statements, COMMIT) if step.commit else step.statements
     if len(statements) > 1 and psycopg.AsyncPipeline.is_supported():
         # Cancellation would leave the connection in pipeline mode, with unread responses.
@@ -331,7 +314,7 @@ async def _executed(
 
 
 async def run_to_completion(work: Coroutine[Any, Any, T], interrupt: Callable[[], Awaitable[None]] | None = None) -> T:
-    """Await ``work``, deferring cancellation until it finishes. On cancellation, call ``interrupt`` to abort it."""
+    """Await ``work`` even if the task is cancelled. On cancellation, call ``interrupt`` to make it finish sooner."""
     running = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(running)

@@ -19,7 +19,6 @@ _NOT_MIGRATED: Final = (
 
 
 def busy(resource: str) -> StoreBusy:
-    """Return the error for a timeout while waiting for a mark's row lock."""
     return StoreBusy(
         resource,
         f"{resource!r}: another transaction locked the mark's row for longer than lock_timeout; nothing was changed. "

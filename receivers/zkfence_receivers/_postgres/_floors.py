@@ -1,4 +1,4 @@
-"""Floors, which replace retired marks. Triggers enforce them, so they also apply to older workers."""
+"""Floors, which replace retired marks. Triggers enforce them, so they also apply to workers on older versions."""
 
 from __future__ import annotations
 

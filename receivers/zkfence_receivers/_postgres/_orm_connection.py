@@ -12,7 +12,7 @@ from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, 
 
 
 class JoinedConnection:
-    """A `BorrowedConnection` for an ORM's transaction. After that has ended, steps use the receiver's connections."""
+    """Runs steps on an ORM's connection until its transaction ends, and then on the receiver's connections."""
 
     def __init__(self, joined: Joined, connections: ConnectionSource) -> None:
         check_driver(joined.connection, psycopg.Connection)

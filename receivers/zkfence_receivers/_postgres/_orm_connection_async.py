@@ -1,4 +1,4 @@
-"""Runs the protocol's steps on an ORM's connection, for asyncio."""
+"""The asyncio version of `_orm_connection`."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, S
 
 
 class JoinedConnection:
-    """A `BorrowedConnection` for an ORM's transaction. After that has ended, steps use the receiver's connections."""
-
     def __init__(self, joined: Joined, connections: ConnectionSource) -> None:
         check_driver(joined.connection, psycopg.AsyncConnection)
         self._joined = joined
@@ -49,7 +47,6 @@ class JoinedConnection:
                     return []
 
     async def finish(self) -> None:
-        """Roll back uncommitted changes, unless the block is nested in an outer transaction."""
         if self._joined.commits and not self._ended:
             await self._roll_back()
         self._joined.lost = is_lost(self._connection)

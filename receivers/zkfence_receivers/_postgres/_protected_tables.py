@@ -1,8 +1,8 @@
 """Protected tables: creates, drops and lists their triggers.
 
 The check is each trigger's WHEN condition. PostgreSQL stores that as a parsed expression, so it follows renamed columns
-and needs no function per table. The row triggers are AFTER triggers, which see the final key, whatever a default or
-another trigger has made of it. Their condition is evaluated immediately, so a bulk update queues no events.
+and needs no function per table. The row triggers are AFTER triggers, so they see the final key, including changes by
+defaults and other triggers. Their condition is evaluated immediately, so a bulk update queues no events.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ._steps import Send, Statement, Steps
 _INVALID: Final = REJECTIONS["invalid"].sqlstate
 _EVENTS: Final = "unnest(ARRAY['insert', 'update', 'delete', 'truncate'])"
 
-# One statement, so it is atomic with or without a migration tool's transaction.
+# This is a single statement, so it is atomic even outside a migration tool's transaction.
 _REPLACE: Final = f"""\
 DO $zkfence$
 DECLARE
@@ -133,7 +133,7 @@ def unprotect_sql(table: str) -> str:
 
 
 def alter(protocol: PostgresProtocol, sql: str) -> Steps[None]:
-    """Run `protect_sql` or `unprotect_sql`. The wait is limited, because all of the table's users queue behind it."""
+    """Run `protect_sql` or `unprotect_sql` with a lock timeout, because waiting blocks all queries on the table."""
     limit = Statement(b"SELECT set_config('lock_timeout', %s, true)", protocol.settings.timeouts[:1])
     try:
         yield Send((limit, Statement(sql.encode())), commit=True)

@@ -32,7 +32,6 @@ class PostgresProtocol:
         self.cache = MarkCache()
 
     def check(self) -> Steps[None]:
-        """Check the server's durability settings."""
         try:
             found = yield from self._fetch(READ_SETTINGS)
         except (psycopg.Error, ConnectionLost, Unreachable) as error:
@@ -40,7 +39,6 @@ class PostgresProtocol:
         self.settings.check_server("", found.rows[0])
 
     def migrate(self) -> Steps[None]:
-        """Create any missing tables and functions."""
         try:
             yield Send((Statement(self.tables.migration().encode()),), autocommit=True)
         except (psycopg.Error, ConnectionLost, Unreachable) as error:
@@ -51,7 +49,7 @@ class PostgresProtocol:
         return mark_of(resource, rows[0]) if rows else None
 
     def floors(self) -> Steps[dict[str, Token]]:
-        """Return the floors by prefix. A schema from an earlier release has no floors table."""
+        """Return the floors by prefix. A schema created by an older version has no floors table."""
         if not (yield from self.query("", self.tables.statement(_HAS_FLOORS))):
             return {}
         rows = yield from self.query("", self.tables.statement(_FLOORS))
@@ -113,8 +111,8 @@ class PostgresProtocol:
     def _write_next(self, request: Request) -> Steps[bool]:
         """Write in one round trip, on condition that the stored mark equals the cached one.
 
-        Returns false, with nothing changed, if the slow path is needed. Only numbered requests qualify, because a
-        delayed duplicate of one finds a higher op in the mark and has no effect.
+        Returns false, with nothing changed, if the slow path is needed. Only numbered requests use this path, because
+        their op ensures that a delayed duplicate has no effect.
         """
         expected = self.cache.expected(request) if request.action is Action.WRITE else None
         if expected is None:
@@ -129,7 +127,7 @@ class PostgresProtocol:
             raise translate(resource, error) from error
         except LostWhileIdle:
             return False
-        except psycopg.Error:  # such as a locked row; the slow path succeeds or reports the cause
+        except psycopg.Error:  # for example, the row is locked; fall back to the slow path
             return False
         if result.rows != [[b"true"]]:
             return False
@@ -171,7 +169,7 @@ class PostgresProtocol:
         except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise translate(resource, error) from error
         try:
-            # Commit even a duplicate. The row lock is logged, so this waits until the original is replicated too.
+            # Commit even for a duplicate: the row lock is in the WAL, so COMMIT waits until the original is replicated.
             yield Send(tuple(changes), commit=True)
         except psycopg.Error as error:
             raise translate(resource, error) from error

@@ -235,7 +235,7 @@ class PostgresReceiver(Receiver):
         return (name or b"").decode()
 
     def _check_health(self) -> None:
-        trial_claim(self)  # inserts a row only the first time, so INSERT is checked separately
+        trial_claim(self)  # this inserts a row only the first time, so check the INSERT privilege separately
         insert = self._protocol.tables.statement("EXPLAIN INSERT INTO {marks} (resource) VALUES (%s)", RESOURCE)
         self._run(self._protocol.query(RESOURCE, insert))
 

@@ -51,7 +51,7 @@ def raise_floor(protocol: PostgresProtocol, prefix: str, floor: Token) -> Steps[
 
 
 def delete_batch(protocol: PostgresProtocol, prefix: str, after: str) -> Steps[tuple[str | None, int]]:
-    """Examine the next marks after the encoded name ``after``. Return the last one, and how many were deleted."""
+    """Scan one page of marks and delete the retirable ones. Return the next ``after`` and the number deleted."""
     prefix = to_ascii(prefix)
     [[last, deleted]] = yield from _commit(protocol, protocol.tables.statement(_DELETE, after, prefix, prefix))
     return None if last is None else last.decode(), int(deleted or 0)

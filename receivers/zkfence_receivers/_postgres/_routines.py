@@ -13,20 +13,20 @@ _REJECTIONS: Final = ",\n        ".join(f"('{name}', '{code}', '{text}')" for na
 
 
 def register_fenced(name: str) -> str:
-    """Return SQL that lists the encoded resource ``name`` as fenced. A rollback reverts the setting with the mark."""
+    """Return SQL that records the encoded resource ``name`` as fenced until the transaction ends or rolls back."""
     return f"""set_config('zkfence.resources',
         concat(current_setting('zkfence.resources', true), {_entry(name)}), true)"""
 
 
 def _entry(name: str) -> str:
-    """Return SQL for a list entry. It includes the transaction id and the table, so it is not valid for any other."""
+    """Return SQL for an entry of ``zkfence.resources``, valid only for this transaction and this marks table."""
     return f"chr(10) || pg_current_xact_id()::text || {{marks_literal}} || {name} || chr(10)"
 
 
 _IS_LISTED: Final = f"strpos(current_setting('zkfence.resources', true), {_entry('name')}) > 0"
 
-# Stored triggers call check_write and protected, so their signatures are as permanent as those of fence and bypass.
-# Migration tools read a colon before a word as a parameter, so none may appear here.
+# Never change the signatures of fence, bypass, check_write or protected: clients and existing triggers call them. Do
+# not put a colon before a word in this SQL, because migration tools would parse it as a parameter.
 ROUTINES: Final = rf"""
 -- Writes that protected tables in audit mode would have rejected, one row per statement and table.
 CREATE TABLE IF NOT EXISTS {{schema}}.unfenced_writes (

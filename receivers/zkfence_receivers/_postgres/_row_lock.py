@@ -25,7 +25,7 @@ _LOCK_ATTEMPTS: Final = 20
 
 
 def check_isolation_level(level: str, *, joined: bool) -> None:
-    """Raise ValueError for an unknown level, or for a non-default one in an ORM's (``joined``) transaction."""
+    """Raise ValueError if the level is unknown, or if a non-default level is passed together with an ORM session."""
     if joined and level != ISOLATION_LEVELS[0]:
         raise ValueError(OWN_LEVEL)
     if level not in ISOLATION_LEVELS:
@@ -34,7 +34,7 @@ def check_isolation_level(level: str, *, joined: bool) -> None:
 
 @dataclass(frozen=True, slots=True)
 class LockedRow:
-    """A locked row. ``mark`` is ``None`` if the resource is unclaimed, and only then is ``data_present`` accurate."""
+    """A locked row. If the resource is unclaimed, ``mark`` is ``None``; only then is ``data_present`` checked."""
 
     mark: Mark | None
     data_present: bool = True
@@ -51,12 +51,12 @@ def lock(
 ) -> Steps[list[LockedRow]]:
     """Begin a transaction and lock the marks' rows in the order of ``stamps``, which blocks other requests for them.
 
-    A missing row is inserted if its stamp is given, so that a concurrent claim has something to wait for. ``isolation``
-    is ``None`` for an ORM's transaction, which is not ``restartable`` if it has run other statements. A serialization
-    failure restarts the transaction, and a broken idle connection is replaced once.
+    A missing row is inserted if its stamp is given, so that concurrent claims block on it. For an ORM's transaction,
+    ``isolation`` is ``None``, and ``restartable`` is false if it has already run statements. A serialization failure
+    restarts the transaction, and a broken idle connection is replaced once.
 
-    Raises `StoreBusy` after waiting ``lock_timeout`` in total. If ``claiming``, a stalled session that holds the row is
-    terminated first, and the wait is repeated once.
+    Raises `StoreBusy` after waiting ``lock_timeout`` in total. If ``claiming`` is true, a stalled session that holds
+    the row is terminated at that point, and the wait is repeated once.
     """
     replaced, terminated, resource = False, set(), ""
     deadline = time.monotonic() + settings.lock_timeout
@@ -95,7 +95,7 @@ def lock(
 
 
 def _terminate_stalled(tables: Tables, settings: PostgresSettings, resource: str) -> Steps[bool]:
-    """Terminate stalled holders of the row, and return whether there were any. Other roles are usually hidden."""
+    """Terminate stalled sessions that lock the row, and return whether any were found. Other roles may be hidden."""
     try:
         [ended] = yield Send((settings.terminate_stalled(tables.advisory_key(resource)),), autocommit=True)
     except Error:

@@ -123,7 +123,7 @@ _RESERVE: Final = """
     INSERT INTO {marks} (resource, v, token, lock, holder, op, digest, reply)
     VALUES (%s, %s::integer, %s::bigint, %s, %s, 0, '', '') ON CONFLICT (resource) DO NOTHING"""
 _PRESENT: Final = "SELECT 1 FROM {data} WHERE resource = %s"
-# Lists the resource for the triggers of protected tables, and sets `SENTINEL`.
+# Records the resource as fenced, for the triggers of protected tables, and sets `SENTINEL`.
 _REGISTER_FENCED: Final = f"concat({register_fenced('resource')}, set_config('{SENTINEL}', 'on', true))"
 # The division by zero aborts the transaction if a trigger, rule or policy suppresses the update.
 _UPDATE: Final = f"""
@@ -177,12 +177,10 @@ class Tables:
         self._queries: dict[str, bytes] = {}
 
     def advisory_key(self, resource: str) -> int:
-        """Return the 64-bit key of the resource's advisory lock."""
         name = f"{self._names['marks']} {to_ascii(resource)}".encode()
         return int.from_bytes(hashlib.sha256(name).digest()[:8], signed=True)
 
     def migration(self) -> str:
-        """Return the idempotent SQL that creates the tables and functions."""
         return _MIGRATION.format(routines=(_floors.MIGRATION + ROUTINES).format_map(self._names), **self._names)
 
     def mark(self, resource: str) -> Statement:
@@ -200,7 +198,6 @@ class Tables:
         return self.statement(_ABORTED, str(transaction))
 
     def size(self, resource: str) -> Statement:
-        """Select the size of the data, or no row if there is none."""
         return self.statement(_SIZE, to_ascii(resource))
 
     def reserve(self, resource: str, mark: Mark) -> Statement:
@@ -260,8 +257,8 @@ class Tables:
 
 @lru_cache
 def _open_template(rows: int, claimed: bool) -> str:
-    """Return the upsert for ``rows`` requests. It excludes data without a mark (`Unfenced`) and, if ``claimed``, a
-    missing or lower mark, which means that the store has lost the claim.
+    """Return the upsert for ``rows`` requests. It skips a resource that has data but no mark (`Unfenced`). If
+    ``claimed`` is true, it also skips a missing or lower mark, which means that the store has lost the claim.
     """
     has_mark, has_data = _HAS_ROW.format(table="{marks}"), _HAS_ROW.format(table="{data}")
     return (

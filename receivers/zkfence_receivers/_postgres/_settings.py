@@ -29,8 +29,9 @@ KEEP_DURABLE: Final = """set_config('synchronous_commit', CASE current_setting('
         WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, true)"""
 SERVER_SETTINGS: Final = """current_setting('fsync', true), current_setting('full_page_writes', true),
         current_setting('server_version_num', true), pg_is_in_recovery()::text"""  # for `check_server`
-# statement_timeout limits the total wait for the mark's row, until `RESTORE_TIMEOUT`. lock_timeout cannot, because it
-# restarts whenever a waiter ahead gives up, and the role's own value may expire before a stalled holder is terminated.
+# statement_timeout limits the total wait for the mark's row, until `RESTORE_TIMEOUT` runs. lock_timeout is unsuitable,
+# because it restarts whenever an earlier waiter times out. The role's own timeouts are overridden, because they may
+# expire before a stalled holder is terminated.
 _BEGIN_WITH_LIMIT: Final = f"""
     SELECT {SERVER_SETTINGS},
         set_config('lock_timeout', %s, true), set_config('idle_in_transaction_session_timeout', %s, true),
@@ -39,8 +40,8 @@ _BEGIN_WITH_LIMIT: Final = f"""
         set_config('statement_timeout', %s, true)""".encode()
 RESTORE_TIMEOUT: Final = "set_config('statement_timeout', current_setting('zkfence.statement_timeout'), true)"
 RESTORE_TIMEOUT_STATEMENT: Final = Statement(f"SELECT {RESTORE_TIMEOUT}".encode())
-# A block turns this on, which has no effect inside a transaction. Since version 14, the server notifies the client when
-# the setting reverts, which reveals the end of the block's transaction without a round trip.
+# Each block turns this setting on, which does not affect its open transaction. PostgreSQL 14 and later notify the
+# client when the setting reverts, so the end of the transaction is detected without a round trip.
 SENTINEL: Final = "default_transaction_read_only"
 # Milliseconds that a fast path waits for a row lock before it falls back to the slow path.
 BRIEF_WAIT: Final = "100"
@@ -54,8 +55,8 @@ _TERMINATE_STALLED: Final = b"""
         AND a.pid <> pg_backend_pid() AND a.wait_event_type = 'Client' AND a.state <> 'idle'
         AND a.state_change < clock_timestamp() - %s::bigint * interval '1 millisecond'"""
 READ_SETTINGS: Final = Statement(f"SELECT {SERVER_SETTINGS}".encode())
-# For a transaction that began before the block. A rollback to an earlier savepoint unlocks the mark's row and keeps the
-# transaction id, but it also reverts this setting, which `before_commit` checks.
+# Labels a transaction that began before the block. A rollback to an earlier savepoint would unlock the mark's row
+# without changing the transaction id. It also reverts the label, so `before_commit` can detect it.
 JOIN: Final = b"SELECT pg_current_xact_id_if_assigned()::text, set_config('zkfence.block', %s, true)"
 
 
@@ -93,14 +94,14 @@ class PostgresSettings:
         return _milliseconds(self.lock_timeout), _milliseconds(self.idle_timeout)
 
     def begin(self, key: int, limit: float) -> Statement:
-        """Set the timeouts, limiting each later statement to ``limit`` seconds, and take the advisory lock ``key``,
-        by which a claim can find this session.
+        """Return a statement that sets the timeouts and limits each later statement to ``limit`` seconds. It also
+        takes the advisory lock ``key``, which lets a claim find this session if it stalls.
         """
         return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(key), _milliseconds(limit)))
 
     def terminate_stalled(self, key: int) -> Statement:
-        """Terminate the resource's transactions that have stalled where ``idle_timeout`` does not apply: during a
-        COPY, an unread result or a partly received request. Selects one row per session.
+        """Return a statement that terminates stalled transactions and selects one row for each. It covers the stalls
+        that ``idle_timeout`` misses: during a COPY, an unread result or a partly received request.
         """
         return Statement(_TERMINATE_STALLED, (str(key), _milliseconds(self.idle_timeout)))
 

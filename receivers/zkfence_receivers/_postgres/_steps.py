@@ -66,7 +66,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Run ``check`` and commit, in one round trip. In a block nested in an outer transaction, only the check runs."""
+    """Run ``check`` and commit, in one round trip. If an outer transaction commits later, run only the check."""
 
     check: bytes
 

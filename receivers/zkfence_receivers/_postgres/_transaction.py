@@ -39,8 +39,8 @@ _MAX_UPSERT_ROWS: Final = 100  # limits the number of prepared statements, one p
 
 @dataclass(frozen=True, slots=True)
 class PostgresBlock(TransactionBlock):
-    """A block with its ``transaction`` id and the ``label`` that `JOIN` set. If ``outer`` is true, it is nested in a
-    larger transaction, which an error in the block must not roll back.
+    """An open block. ``transaction`` is its transaction id, and ``label`` is the value that `JOIN` set. If ``outer``
+    is true, the block is nested in a larger transaction, which an error in the block must not roll back.
     """
 
     transaction: int
@@ -93,7 +93,7 @@ def _open_with_upsert(
             raise
         yield Reconnect()
         return None
-    except psycopg.Error:  # `_open_with_locks` succeeds or reports the cause
+    except psycopg.Error:  # fall back to `_open_with_locks`, which reports any persistent error
         pass
     else:
         if len(opened.rows) == len(requests):
@@ -154,7 +154,8 @@ def close_block(
     same = status is TransactionStatus.INTRANS
     check, committing = before_commit(block.transaction, block.label), False
     try:
-        # If check and COMMIT were lost together, an earlier explicit COMMIT would look like that of the whole block.
+        # The user's SQL may have committed already. Check that in a separate round trip, because after a lost response,
+        # that partial commit would be mistaken for the commit of the whole block.
         if same and connection.pgconn.parameter_status(SENTINEL.encode()) != b"on":
             same = yield from _run_check(Send((Statement(check),)), connection)
         committing = True
@@ -166,7 +167,7 @@ def close_block(
         yield Rollback()
         yield from _resolve_outcome(protocol, block, None, by_user=True)
     request = block.requests[0]
-    if request.claimed and (stamp := request.stamp).op is not None:  # for the handle's next write
+    if request.claimed and (stamp := request.stamp).op is not None:  # cache the mark for the next write
         protocol.cache.put(resource, Mark(stamp.token, stamp.token, stamp.lock, stamp.holder, stamp.op, request.digest))
 
 
@@ -175,7 +176,7 @@ def _run_check(step: Send | Commit, connection: Connection | AsyncConnection) ->
     try:
         yield step
     except DivisionByZero:
-        if status_of(connection) is not TransactionStatus.INERROR:  # from a deferred trigger, at COMMIT
+        if status_of(connection) is not TransactionStatus.INERROR:  # raised by a deferred trigger during COMMIT
             raise
         return False
     return True
@@ -184,8 +185,8 @@ def _run_check(step: Send | Commit, connection: Connection | AsyncConnection) ->
 def explain_error(
     protocol: PostgresProtocol, block: PostgresBlock, status: TransactionStatus, error: Exception
 ) -> Steps[None]:
-    """Raise a more specific error than ``error``, the exception from the user's block, if there is one: the holder
-    stalled, lost its connection and was replaced, or the block wrote after ending its own transaction.
+    """Raise a more specific error than the user's ``error`` in two cases: the block lost its connection and a newer
+    holder took over, or the block wrote after ending its own transaction.
     """
     cause = driver_error(error)
     if status is TransactionStatus.UNKNOWN:
@@ -197,7 +198,7 @@ def explain_error(
         return
     try:
         yield Rollback()
-    except (psycopg.Error, ConnectionLost):  # during a COPY; the connection will be closed
+    except (psycopg.Error, ConnectionLost):  # rollback fails during a COPY; the connection will be closed
         return
     with nullcontext() if isinstance(cause, ReadOnlySqlTransaction) else annotate_outcome(error):
         yield from _resolve_outcome(protocol, block, None, by_user=True)
@@ -206,13 +207,13 @@ def explain_error(
 def _resolve_outcome(
     protocol: PostgresProtocol, block: PostgresBlock, lost: ConnectionLost | None, *, by_user: bool
 ) -> Steps[None]:
-    """Check the marks and raise unless the block committed. With ``by_user``, the user's SQL may have ended it."""
+    """Raise unless the marks show a commit. ``by_user`` means that the user's SQL may have ended the transaction."""
     tables, stamps = protocol.tables, {each.resource: each.stamp for each in block.requests}
     marks: list[Mark | None] = []
     floors = {}
     try:
         if lost is not None:
-            # Only a claim proves that an ORM uses the receiver's database. In another, a commit would not be found.
+            # Without an earlier claim, the ORM may use a different database than the receiver, so query the ORM's.
             yield Reconnect(same_database=not by_user and not block.requests[0].claimed)
         [status] = yield Send((tables.aborted(block.transaction),), autocommit=True)
         if status.rows:
@@ -221,11 +222,11 @@ def _resolve_outcome(
             if lost is not None and None in marks:
                 floors = yield from protocol.floors()
         else:
-            # Locking the marks waits for the transaction to end. Passing stamps also waits for a mark that it inserted,
-            # and fails if that mark may have been retired.
+            # Locking the marks waits for the transaction to end. With the stamps, it also waits for a mark that the
+            # transaction inserted, and fails if that mark may have been retired.
             marks = [row.mark for row in (yield from lock(tables, protocol.settings, stamps, "READ COMMITTED"))]
             [status] = yield Send((tables.aborted(block.transaction),))
-            # A commit can be visible before it reaches a synchronous standby. Committing again waits for both.
+            # A commit can be visible before it reaches a synchronous standby. A second commit waits until it has.
             yield Send((), commit=True) if block.recorded_in(marks) else Rollback()
     except (psycopg.Error, ConnectionLost, Unreachable, ReceiverError) as error:
         raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error

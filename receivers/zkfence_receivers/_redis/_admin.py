@@ -26,8 +26,6 @@ _DANGEROUS: tuple[tuple[bytes, ...], ...] = ((b"FLUSHALL",), (b"CONFIG", b"SET",
 
 
 class Deployed(StrEnum):
-    """The result of deploying the library to one server."""
-
     LOADED = "loaded"
     REPLACED = "replaced an older one"
     CURRENT = "there already"
@@ -36,7 +34,7 @@ class Deployed(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ServerReport:
-    """A server's configuration. ``library`` is the revision: 0 if not loaded, ``None`` if functions are unavailable."""
+    """A server's configuration. ``library`` is the loaded revision, 0 if none, or ``None`` without function support."""
 
     info: Info
     findings: Findings
@@ -61,7 +59,6 @@ def deploy(client: Redis | RedisCluster) -> Iterator[tuple[str, Deployed]]:
 
 
 def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, ServerReport]]:
-    """Yield the name and configuration of the server, or of each master in a cluster."""
     for name, master in _masters(client):
         yield name, master.execute(_Inspect("", b""))
 

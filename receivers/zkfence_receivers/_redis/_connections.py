@@ -73,10 +73,9 @@ class Connections:
     def __init__(self, pool: ConnectionPool, options: DurabilityOptions) -> None:
         self.pool = pool
         self._server = ServerState(options)
-        self._checked: WeakSet[DriverConnection] = WeakSet()  # server checked since the last connect
+        self._checked: WeakSet[DriverConnection] = WeakSet()  # connections whose server has passed the check
 
     def masters(self) -> list[Connections]:
-        """Return the connections of each master."""
         return [self]
 
     def execute(self, exchange: Exchange[T], *, asking: bool = False) -> T:
@@ -111,8 +110,8 @@ class Connections:
         return self._run_steps(connection, exchange, asking)
 
     def _run_steps(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
-        # Connect before sending, so that a failure proves that nothing was sent. A failed health check also reconnects,
-        # possibly to a different server.
+        # Connect before sending, so that a connection error here means that nothing was sent. A failed health check
+        # also reconnects, possibly to a different server.
         try:
             connection.connect()
             connection.check_health()
@@ -138,7 +137,7 @@ class Connections:
             return result
 
     def _invalidate_check(self, connection: object) -> None:
-        """Invalidate the server check on reconnect. A wrapped connection is not in the set, so invalidate all."""
+        """Require a new server check after a reconnect. A wrapped connection cannot be identified, so recheck all."""
         if connection in self._checked:
             self._checked.discard(cast(DriverConnection, connection))
         else:
@@ -162,8 +161,6 @@ def _send_batch(connection: DriverConnection, batch: CommandBatch, asking: bool)
 
 
 class ClusterClient(Protocol):
-    """A typed subset of redis-py's cluster client interface."""
-
     nodes_manager: NodesManager
 
     def get_primaries(self) -> Iterable[ClusterNode]: ...
@@ -181,11 +178,9 @@ class ClusterConnections:
         self._nodes: dict[str, Connections] = {}
 
     def masters(self) -> list[Connections]:
-        """Return the connections of each master."""
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
     def execute(self, exchange: Exchange[T]) -> T:
-        """Run ``exchange``, propagating its errors and redis-py's."""
         redirects = Redirects(resend=exchange.resend)
         target = Target()
         while True:

@@ -1,4 +1,4 @@
-"""Request execution on a Redis server or cluster, for asyncio."""
+"""The asyncio version of `_connections`, which documents these classes and their retry logic."""
 
 from __future__ import annotations
 
@@ -29,19 +29,15 @@ _CANCEL_INTERVAL: Final = 0.05  # seconds
 
 
 class Connections:
-    """The asyncio version of `_connections.Connections`."""
-
     def __init__(self, pool: Pool, options: DurabilityOptions) -> None:
         self.pool = pool
         self._server = ServerState(options)
-        self._checked: WeakSet[DriverConnection] = WeakSet()  # server checked since the last connect
+        self._checked: WeakSet[DriverConnection] = WeakSet()  # connections whose server has passed the check
 
     async def masters(self) -> list[Connections]:
-        """Return the connections of each master."""
         return [self]
 
     async def execute(self, exchange: Exchange[T], *, asking: bool = False) -> T:
-        """Run ``exchange``, propagating its errors and redis-py's. Set ``asking`` after a cluster's ASK redirection."""
         try:
             return await cancellable(self._execute(exchange, asking))
         except RuntimeError as error:
@@ -58,7 +54,6 @@ class Connections:
         except ReceiverError:
             raise  # all responses were read, so the connection is reusable
         except BaseException as error:
-            # Do not let the next request read a pending response or use a connection that the server is closing.
             await connection.disconnect()
             if isinstance(error, NotConnected):
                 raise error.reason from None
@@ -70,15 +65,12 @@ class Connections:
         try:
             return await self._run_steps(connection, exchange, asking)
         except UnsafeStore:
-            # With Sentinel, reconnecting finds the new master if this one was demoted to a replica.
             await connection.disconnect()
             if exchange.in_doubt:
                 raise
         return await self._run_steps(connection, exchange, asking)
 
     async def _run_steps(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
-        # Connect before sending, so that a failure proves that nothing was sent. A failed health check also reconnects,
-        # possibly to a different server.
         try:
             await connection.connect()
             await connection.check_health()
@@ -104,7 +96,6 @@ class Connections:
             return result
 
     def _invalidate_check(self, connection: object) -> None:
-        """Invalidate the server check on reconnect. A wrapped connection is not in the set, so invalidate all."""
         if connection in self._checked:
             self._checked.discard(cast(DriverConnection, connection))
         else:
@@ -147,20 +138,16 @@ async def cancellable(steps: Coroutine[Any, Any, T]) -> T:
 
 
 class ClusterConnections:
-    """Routes each request to the master of its hash slot and follows redirections."""
-
     def __init__(self, client: RedisCluster, options: DurabilityOptions) -> None:
         self._client = client
         self._options = options
         self._nodes: dict[str, Connections] = {}
 
     async def masters(self) -> list[Connections]:
-        """Return the connections of each master."""
         await self._client.initialize()
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
     async def execute(self, exchange: Exchange[T]) -> T:
-        """Run ``exchange``, propagating its errors and redis-py's."""
         redirects = Redirects(resend=exchange.resend)
         target = Target()
         while True:

@@ -42,7 +42,6 @@ class DurabilityOptions:
 
     @classmethod
     def of(cls, durability: str, replicas: int, replicas_timeout: Duration) -> DurabilityOptions:
-        """Build the options from a receiver's arguments. Raises `ValueError` or `TypeError`."""
         if durability not in ("verify", "asserted"):
             raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         if type(replicas) is not int or replicas < 0:
@@ -61,7 +60,7 @@ class DurabilityOptions:
 def check_durability(resource: str, info: Info, options: DurabilityOptions) -> Steps[None]:
     """Check the server's settings and record the result in ``options``.
 
-    Raises `UnsafeStore` for an unsafe setting. Warns about unreadable settings and replicas that are not awaited.
+    Raises `UnsafeStore` for an unsafe setting. Warns if a setting is unreadable, or if writes do not wait for replicas.
     """
     findings = yield from read_settings(info)
     if findings.problems:
@@ -81,7 +80,7 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
 
 
 def failover_risk(info: Info, awaited: int = 0) -> str | None:
-    """Return a warning if a failover can promote a replica that is not among the ``awaited`` ones."""
+    """Return a warning if the server has more replicas than the ``awaited`` number that must confirm each write."""
     connected = int(info.get("connected_slaves", "0"))
     if connected <= awaited:
         return None
@@ -92,7 +91,7 @@ def failover_risk(info: Info, awaited: int = 0) -> str | None:
 
 
 class Findings:
-    """The result of a settings check: messages for the ``problems`` found, and the names of ``unknown`` settings."""
+    """The result of a settings check. ``problems`` holds error messages, and ``unknown`` names unreadable settings."""
 
     def __init__(self, settings: Mapping[str, str], info: Info) -> None:
         self.problems = [
@@ -141,7 +140,6 @@ def read_info(*, pause: float = 0.0) -> Steps[Info]:
 
 
 def read_settings(info: Info) -> Steps[Findings]:
-    """Read and evaluate the server's settings. ``info`` is the result of `read_info`."""
     for _ in range(AOF_POLL_ATTEMPTS):
         if not _is_creating_aof(info):
             break

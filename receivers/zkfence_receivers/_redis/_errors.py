@@ -109,7 +109,7 @@ def translate(resource: str, error: RedisError, *, in_doubt: bool) -> ReceiverEr
 def explain(error: Exception) -> str:
     """Return the likely cause of an error, followed by redis-py's message."""
     text = str(error)
-    if type(error) is RedisError:  # a failed Sentinel lookup already includes its cause
+    if type(error) is RedisError:  # the message of a failed Sentinel lookup already includes its cause
         return text
     if code := _code(error, text):
         return f"{_NOT_APPLIED[code]} ({text})"

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
 
 class DriverConnection(Protocol):
-    """A typed subset of redis-py's asyncio connection interface."""
-
     retry: Retry
 
     async def connect(self) -> None: ...
@@ -50,7 +48,7 @@ class ClientPool:
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             if self._loop is not None and self._loop.is_running():
-                raise RuntimeError("another one is using these")  # its locks could block a loop indefinitely
+                raise RuntimeError("another one is using these")  # sharing the pool could block a loop forever
             self._loop = loop
             _discard_closed_loops(self._pool)
         connection = await cast(Pool, self._pool).get_connection()
@@ -62,12 +60,10 @@ class ClientPool:
         try:  # noqa: SIM105  # faster than suppress() on this hot path
             await cast(Pool, self._pool).release(connection)
         except RuntimeError:
-            pass  # a lock from another loop; this must not mask the request's outcome
+            pass  # the pool's lock belongs to another loop; do not let that hide the request's outcome
 
 
 class NodePool:
-    """The connection pool of one cluster node."""
-
     def __init__(self, node: ClusterNode) -> None:
         self.node = node
 
@@ -110,6 +106,5 @@ def _discard_closed_loops(pool: ConnectionPool) -> None:
 
 
 def _loop_is_closed(owner: object) -> bool:
-    """Return whether the event loop of a stream or lock is closed."""
     loop = getattr(owner, "_loop", None)
     return loop is not None and loop.is_closed()

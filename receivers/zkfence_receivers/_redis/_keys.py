@@ -51,7 +51,6 @@ def unencoded_mark(prefix: str, resource: str) -> bytes | None:
 
 
 def check_prefix(prefix: str) -> str:
-    """Return ``prefix``, or raise `InvalidName`."""
     if not isinstance(prefix, str):
         raise InvalidName(f"key prefix must be a string, got {type(prefix).__name__}")
     if not prefix or not prefix.isascii() or not prefix.isprintable():
@@ -62,7 +61,7 @@ def check_prefix(prefix: str) -> str:
 
 
 class AllowedKeys:
-    """The keys that a resource's pipelines may access. ``one_slot`` restricts them to the hash slot of its mark."""
+    """The keys that a resource's pipelines may access. Pass ``one_slot=True`` to allow only the mark's hash slot."""
 
     def __init__(self, prefix: str, resource: str, *, one_slot: bool) -> None:
         keys = Keys.of(prefix, resource)
@@ -75,7 +74,6 @@ class AllowedKeys:
         self._slot = key_slot(keys.mark) if one_slot else None
 
     def rejection_reason(self, key: bytes) -> str | None:
-        """Return the reason why ``key`` must not be accessed, or ``None`` if it is allowed."""
         if key in self._reserved:
             return f"{key!r} is reserved for the resource's mark or its reset log"
         if key == self._floors:

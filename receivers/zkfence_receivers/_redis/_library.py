@@ -21,7 +21,7 @@ PROTOCOL: Final = 1
 REVISION: Final = 9  # increment when the Lua code's behaviour changes; clients replace older revisions
 NAME: Final = f"zkfence_{PROTOCOL}"  # the library's name, and the prefix of its function names
 FLOORS_SINCE: Final = 9  # the first revision that enforces floors
-WITH_FLOORS: Final = "_with_floors"  # suffix of function aliases that earlier revisions lack
+WITH_FLOORS: Final = "_with_floors"  # suffix of function aliases that exist only in revisions that enforce floors
 OUTDATED: Final = (
     f"the function library {NAME} is outdated: pipelines may fail or be rolled back incompletely, and revisions "
     "before 6 may admit stale writes from clients that do not percent-encode resource names. Run `zkfence receiver "
@@ -102,7 +102,6 @@ def load_library(*, replace: bool) -> Steps[object]:
 
 
 def _flatten(response: object) -> Iterator[bytes]:
-    """Yield the strings in a response of nested lists and maps."""
     if isinstance(response, bytes):
         yield response
     elif isinstance(response, dict):
@@ -115,8 +114,6 @@ def _flatten(response: object) -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A Lua script that implements one call."""
-
     source: bytes
     sha: str
 

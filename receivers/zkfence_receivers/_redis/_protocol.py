@@ -55,7 +55,7 @@ _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE, Action.CHANGE})
 
 
 class Exchange(ABC, Generic[T]):
-    """The commands of one request. ``key`` selects the cluster node; ``resend`` allows retries on connection loss."""
+    """The commands of one request. ``key`` selects the cluster node, and ``resend`` enables automatic retries."""
 
     def __init__(self, resource: str, key: bytes, *, resend: bool = True) -> None:
         self.resource = resource
@@ -72,7 +72,6 @@ class Exchange(ABC, Generic[T]):
         """Return the exception to raise after the exchange failed with ``error``."""
 
     def fail(self, error: RedisError | ReceiverError) -> NoReturn:
-        """Raise the `outcome` of ``error``."""
         outcome = self.outcome(error)
         if outcome is error:
             raise error
@@ -145,7 +144,6 @@ class Call(Exchange[T]):
 
 
 def wait_command(options: DurabilityOptions, use_waitaof: bool) -> bytes:
-    """Return the packed WAIT or WAITAOF command."""
     replicas = b"%d" % options.replicas
     timeout = b"%d" % max(1, round(options.replicas_timeout * 1000))
     return pack(b"WAITAOF", b"1", replicas, timeout) if use_waitaof else pack(b"WAIT", replicas, timeout)
@@ -207,7 +205,7 @@ class Perform(Call[Reply]):
             (*words, request.payload) if request.action in _WITH_PAYLOAD else words,
             resend=is_numbered(request.stamp) or request.action not in _CHANGES,
             script=request.script if isinstance(request, Change) else None,
-            floors=None if request.claimed else floors_key(prefix),  # a claimed request fails without a mark anyway
+            floors=None if request.claimed else floors_key(prefix),  # after a claim, a missing mark always fails
         )
         self._request = request
 
@@ -237,7 +235,6 @@ class Perform(Call[Reply]):
         return self._reply(found)
 
     def _reply(self, response: CallResult) -> Reply:
-        """Build the reply to an admitted or duplicate request."""
         if response.mark is not None and response.verdict is Verdict.DUPLICATE:
             data = response.mark.reply if self._request.action is Action.CHANGE else None
             return Reply(data, existed=response.mark.reply == EXISTED, duplicate=True)
@@ -264,8 +261,6 @@ class Perform(Call[Reply]):
 
 
 class PutReset(Call[None]):
-    """Resets a mark and appends a record to the reset log."""
-
     def __init__(self, options: DurabilityOptions, prefix: str, reset: Reset) -> None:
         keys = Keys.of(prefix, reset.resource)
         super().__init__(
@@ -304,8 +299,6 @@ class Query(Exchange[T]):
 
 
 class ReadMark(Query[Mark | None]):
-    """Reads a resource's mark."""
-
     def __init__(self, prefix: str, resource: str) -> None:
         super().__init__(resource, Keys.of(prefix, resource).mark)
 
@@ -319,8 +312,9 @@ class ReadMark(Query[Mark | None]):
 
 
 class CheckEncoding(Query[None]):
-    """Rejects a resource that has a mark under its unencoded name. Only clusters need this separate check, because
-    there the function cannot read that key. It cannot create the key either, so there is no race."""
+    """Rejects a resource that has a mark under its unencoded name. In a cluster, the Lua code cannot read that key,
+    so the client checks it. There is no race, because the Lua code cannot create the key either.
+    """
 
     def __init__(self, prefix: str, resource: str, key: bytes) -> None:
         super().__init__(resource, key)
@@ -328,7 +322,6 @@ class CheckEncoding(Query[None]):
 
     @classmethod
     def before(cls, prefix: str, request: Request) -> CheckEncoding | None:
-        """Return the check that ``request`` needs, if any."""
         key = None if request.claimed else unencoded_mark(prefix, request.resource)
         return None if key is None else cls(prefix, request.resource, key)
 
@@ -383,7 +376,6 @@ class CheckServer(Exchange[None]):
 
 
 def read_failed(exchange: Exchange[T], error: RedisError) -> ReceiverError:
-    """Return the error for a failed read, which cannot have changed anything."""
     resource = exchange.resource
     known = translate(resource, error, in_doubt=exchange.in_doubt)
     return known or StoreFailed(resource, f"{resource!r}: the server did not respond; nothing was changed ({error})")

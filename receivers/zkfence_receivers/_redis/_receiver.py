@@ -155,7 +155,7 @@ class RedisReceiver(Receiver):
 
     def _check_health(self) -> None:
         for resource in health_resources(self._client, self._prefix):
-            trial_claim(self, resource, write=True)  # a claim alone succeeds at maxmemory or with fewer permissions
+            trial_claim(self, resource, write=True)  # a claim alone would miss maxmemory and some ACL errors
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
         allowed = AllowedKeys(self._prefix, resource, one_slot=isinstance(self._client, RedisCluster))

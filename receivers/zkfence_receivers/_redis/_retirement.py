@@ -35,7 +35,7 @@ class ReadFloors(Query[dict[str, Token]]):
 
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[dict[str, Token]]:
         [text] = yield from self._round_trip(pack(b"GET", self.key))
-        if text is None or isinstance(text, NoPermissionError):  # no floor is raised while an ACL hides this key
+        if text is None or isinstance(text, NoPermissionError):  # floors cannot be set while an ACL hides this key
             return {}
         if isinstance(text, Exception):
             raise text
@@ -96,7 +96,7 @@ class CheckRetirement(_Step):
             )
 
     def _hides_floors(self, selector: str) -> bool:
-        """Return whether ACL rules may allow writing a mark but not reading the floors. Errs towards ``True``."""
+        """Return whether ACL rules allow writing a mark but not reading the floors. If unsure, return ``True``."""
         start, writes = f"{self._prefix}:{{", False
         for access, pattern in re.findall(r"(?:^| )(%R|%W|%RW|)~(\S+)", selector.removesuffix(")")):
             if access != "%W" and re.fullmatch(_regex(pattern), self.key.decode()):
@@ -149,7 +149,7 @@ class RaiseFloor(_Step):
 
 
 class RetireBatch(_Step):
-    """Deletes one batch of marks, or only counts them with ``count_below``. Returns the next cursor and the count."""
+    """Deletes one batch of marks, or counts them if ``count_below`` is set. Returns the next cursor and the count."""
 
     def __init__(
         self, options: DurabilityOptions, prefix: str, locks: str, cursor: bytes, count_below: Token | None

@@ -42,7 +42,7 @@ class Scripts:
         for name in names:
             if why := self._allowed.rejection_reason(name):
                 raise ReceiverError(resource, f"{resource!r}: {why}. Nothing was sent")
-        stamps.check()  # check before locking, which could deadlock after a fork
+        stamps.check()  # check first, because taking the lock could deadlock after a fork
         if retry is not None:
             if not isinstance(retry, OutcomeUnknown) or (retry.resource, retry.stamp.token) != (resource, stamps.token):
                 raise ValueError("retry must be the OutcomeUnknown error that this handle raised for the script")
@@ -58,7 +58,7 @@ class Scripts:
 
     def result(self, reply: Reply) -> Any:
         """Return the script's result or raise its error. Call this after releasing the request lock."""
-        # An error raised under that lock could free the request number, which a failed script has used.
+        # An error raised under that lock could cause the request number to be reused, but a failed script consumes it.
         assert isinstance(reply, ScriptReply)
         if reply.duplicate:
             self._stamps._note_duplicate(self._allowed.resource)

@@ -15,8 +15,8 @@ _WAITAOF_SINCE: Final = (7, 2)
 _ATTEMPTS: Final = 7
 _FUNCTIONS: Final = {action: (b"FCALL", f"{NAME}_{action}".encode()) for action in SCRIPTS}
 
-# Sends a command prefix (FCALL, EVAL or EVALSHA) followed by the call's keys and arguments. The second argument selects
-# WAITAOF instead of WAIT. The first response belongs to the call.
+# A callback that sends a command prefix (FCALL, EVAL or EVALSHA) followed by the call's keys and arguments. If its
+# second argument is true, it uses WAITAOF instead of WAIT. It returns the call's response first.
 Send: TypeAlias = Callable[[Sequence[bytes], bool], Steps[Responses]]
 
 
@@ -56,8 +56,8 @@ class ServerState:
     ) -> Steps[Responses]:
         """Call the function or script for ``action``, or a user's ``script``, and return the responses.
 
-        ``checked`` means that the server was just checked. Pass the ``floors`` key if a library that ignores floors
-        could admit the request; such a library is then used only if that key does not exist.
+        ``checked`` means that the server was just checked. Pass the ``floors`` key if the request must be checked
+        against the floors. An old library that ignores floors is then used only if that key does not exist.
         """
         send_source, reloaded, responses = False, False, []
         for _ in range(_ATTEMPTS):
@@ -91,7 +91,7 @@ class ServerState:
         return responses
 
     def _recheck(self, resource: str, checked: bool) -> Steps[None]:
-        """Recheck a server that lost its code, because it may have been restarted, flushed or replaced."""
+        """Recheck the server after a function or script went missing. It may have been restarted or replaced."""
         if not checked:
             yield from self.check(resource, force=True)
 
@@ -102,6 +102,5 @@ def _may_exist(floors: bytes) -> Steps[bool]:
 
 
 def _is_fcall_unavailable(response: ResponseError) -> bool:
-    """Return whether FCALL is unsupported by the server or denied to the user."""
     text = str(response).lower()
     return "fcall" in text and ("unknown command" in text or isinstance(response, NoPermissionError))

@@ -55,7 +55,6 @@ def arguments(request: Request) -> tuple[bytes, bytes, bytes]:
 
 @lru_cache(maxsize=1000)
 def _sender(token: int, lock: str, holder: str) -> bytes:
-    """Encode the sender of a request in the format used by calls and marks."""
     lock_bytes, holder_bytes = lock.encode(), holder.encode()
     return b"%d %d %d %b %b" % (token, len(lock_bytes), len(holder_bytes), lock_bytes, holder_bytes)
 
@@ -70,7 +69,7 @@ _NOT_DONE: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class CallResult:
-    """A parsed response, with the remaining values in ``rest`` if admitted and the current ``mark`` otherwise."""
+    """A parsed response. ``rest`` holds the results of an admitted request; ``mark`` is set for other verdicts."""
 
     verdict: Verdict
     mark: Mark | None = None
@@ -115,7 +114,6 @@ def read_result(resource: str, response: object) -> CallResult:
 
 
 def texts(response: object) -> list[bytes | None]:
-    """Convert a bulk string or a flat array to a list."""
     if isinstance(response, bytes):
         return [response]
     assert isinstance(response, Iterable), f"a flat list was expected, not {response!r}"
@@ -128,7 +126,6 @@ _REST: Final = re.compile(rb" ([^ ]+) ([^ ]+) ([^ ]+) (.*)", re.DOTALL)
 
 
 def write_mark(mark: Mark) -> bytes:
-    """Serialize a mark in the format that the server stores."""
     sender = _sender(mark.token, mark.lock, mark.holder)
     digest = mark.digest.encode() or b"-"
     written = b"-" if mark.written is None else b"=" if mark.written == mark.token else b"%d" % mark.written

@@ -20,8 +20,8 @@ local function claim(action)
         return wrong_type(size, keys[2])
       end
     end
-    -- Claims must succeed at maxmemory. Functions have a flag for that, but a script may continue only after it has
-    -- written. PERSIST on a key without a TTL counts as a write and is allowed at maxmemory.
+    -- Claims must succeed at maxmemory. Functions use the 'allow-oom' flag, but a script may exceed the limit only
+    -- after its first write. PERSIST on a key without a TTL counts as a write and is allowed at maxmemory.
     redis.call('PERSIST', keys[1])
     return save(keys[1], after) or 'admitted'
   end

@@ -15,7 +15,6 @@ local function read_back_of(command)
   return COUNTERS[command[1]] and {'GET', command[2]} or command[1] == 'HINCRBY' and {'HGET', command[2], command[3]}
 end
 
--- Returns an error message if the payload is invalid, or nil.
 local function validate_payload(change, payload, mark)
   if type(change) ~= 'table' or type(change[1]) ~= 'number' or type(change[2]) ~= 'table' then
     return 'the payload must be MessagePack of [limit, [[name, argument, ...], ...]]'
@@ -75,7 +74,6 @@ local function precheck(change, keys)
   end
 end
 
--- Returns the distinct values that `map` has for the items.
 local function distinct_values(items, map)
   local found, seen = {}, {}
   for _, item in ipairs(items) do
@@ -87,8 +85,9 @@ local function distinct_values(items, map)
   return found
 end
 
--- Returns the keys of each command up to the last fallible one, and the written keys to log. Without a plan, every
--- argument that names a key counts. On older servers any command can fail, since permissions cannot be checked first.
+-- Returns the keys and written keys of each command that may have to be undone. Without a plan, every argument that
+-- names a key is treated as written. Servers before Redis 7 ignore the plan: they cannot check permissions in advance,
+-- so any command can fail.
 local function uses_of(change, keys)
   local planned, logged, uses = change.undo_keys and redis.acl_check_cmd, {}, {}
   for _, key in ipairs(planned and distinct_values(change.undo_keys, keys) or keys) do

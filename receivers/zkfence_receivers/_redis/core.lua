@@ -69,7 +69,6 @@ local function is_op(text)
   return text:find('^[1-9]%d*$') ~= nil and #text <= 16 and tonumber(text) <= MAX_OP
 end
 
--- Returns whether the text from position `at` to the end is a valid digest.
 local function is_digest(text, at)
   return #text >= at and #text < at + MAX_DIGEST and not text:find(' ', at, true)
 end
@@ -288,8 +287,8 @@ local function decode(name)
   return (name:gsub('%%(%x%x)', function(hex) return string.char(tonumber(hex, 16)) end))
 end
 
--- Reads a key that the call did not declare. On failure, returns nil and the error, if any. Cluster mode is cached,
--- because every failed attempt would count in the server's error statistics.
+-- Reads a key that the call did not declare. On failure, returns nil and the error, if any. This always fails in a
+-- cluster, so cluster mode is remembered to avoid inflating the server's error statistics.
 local clustered = false
 local function peek(command, key)
   if clustered or redis.acl_check_cmd and not redis.acl_check_cmd(command, key) then
@@ -309,7 +308,7 @@ local function exists(key)
   return found and found == 1
 end
 
--- Returns the key of an unencoded mark that also applies to this call, if any, or nil and a reason to reject the call.
+-- Returns the key of a mark under the resource's unencoded name, if any, or nil and a reason to reject the call.
 local function check_name_encoding(key)
   local prefix, name = key:match('^([^{]*:{)(.+)}:mark$')
   if not name or name:find('^[A-Za-z0-9_~-][A-Za-z0-9_~.-]*$') then
@@ -349,9 +348,9 @@ local function merged(mark, key)
   return checked(mark)
 end
 
--- Returns the floors by lock prefix, or nil if the key is unreadable, with a reason if the request must fail. A cluster
--- has no floors, and none is raised while an ACL hides the key. In case ACLs change later, the library caches the keys
--- in which any user has found floors.
+-- Returns the floors by lock prefix. If the key is unreadable, returns nil, plus a reason if the request must fail. An
+-- unreadable key normally means that there are no floors: they cannot be set in a cluster or while an ACL hides the
+-- key. ACLs can change later, so `has_floors` remembers the keys in which any user has found floors.
 local has_floors = {}
 local function load_floors(key)
   local text, err = peek('GET', key)

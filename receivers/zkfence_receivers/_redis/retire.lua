@@ -24,7 +24,7 @@ define('retire', {}, function(keys, argv)
   for i = 2, #keys do
     local mark = load(keys[i])
     if mark and mark.lock:sub(1, #prefix) == prefix and older(mark.token, floor) then
-      -- Skip names with both an encoded and an unencoded mark: the remaining one could be lower and hide the floor.
+      -- Skip a resource with both an encoded and an unencoded mark, because a leftover mark would override the floor.
       local unencoded, invalid_name = check_name_encoding(keys[i])
       if not (unencoded or invalid_name) and redis.call('EXISTS', keys[i]:sub(1, -5) .. 'data') == 0 then
         count = count + (argv[2] and 1 or redis.call('DEL', keys[i]))

@@ -23,7 +23,7 @@ local function skip_options(c)
   return c[1] == 'XADD' and c[at] == 'NOMKSTREAM' and at + 1 or at
 end
 
--- Raises unless the command is certain to succeed. `last` tracks an upper bound of the stream's last ID.
+-- Raises unless the command is certain to succeed. `last` tracks an upper bound on the stream's last ID.
 local function validate(c, last)
   local name = c[1]
   if name == 'XADD' then

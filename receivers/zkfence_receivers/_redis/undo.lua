@@ -2,7 +2,8 @@
 -- The undo log of a pipeline. Redis has no rollback, so before a command runs, the steps that reverse it are logged:
 -- a RESTORE for a small key, and inverse commands for the affected members of a large one.
 
-local SMALL, MAX_REINSERTED = 1024, 100 -- limits in bytes and in list elements (each reinsertion scans the list)
+-- SMALL is a key size in bytes. MAX_REINSERTED limits the undo of LREM, because each reinsertion scans the list.
+local SMALL, MAX_REINSERTED = 1024, 100
 
 -- Returns the command as a table. Raises unless the user may run it, because a rollback must not fail halfway.
 local function permitted(...)
@@ -35,9 +36,9 @@ local function expiry(key)
   return math.max(at, 0)
 end
 
--- Each function below takes a key and a command `c` that is about to change it, and calls `add` with the steps that
--- reverse the change. If it raises, the key is copied instead. Restoring a member that did not change is harmless, so
--- the first three treat every argument as a member and need not parse options.
+-- Each function below takes a key and a command `c` that is about to change it, and calls `add` with the undo commands.
+-- If the function raises, the key is copied instead. Restoring an unchanged member is harmless, so hash_fields,
+-- set_members and scores treat every argument as a member instead of parsing options.
 
 local function hash_fields(key, c, add)
   local can_expire = pcall(redis.acl_check_cmd, 'HPEXPIRETIME', key, 'FIELDS', '1', '')
@@ -107,7 +108,7 @@ local function bytes(key, add, first, count)
   end
 end
 
--- Every log entry restores the expiry, so nothing needs to be added. Raises if the command could delete the key.
+-- Handles EXPIRE and its variants. Every log entry already restores the expiry. Raises if the key could be deleted.
 local function expires(key, c)
   assert(c[3] * (c[1]:find('^P') and 1 or 1000) - (c[1]:find('AT$') and now() or 0) >= 1000)
 end
@@ -127,7 +128,7 @@ local INVERSES = {
   RPUSH = at_end(pushed, 'RIGHT'), RPUSHX = at_end(pushed, 'RIGHT'), RPOP = at_end(popped, 'RIGHT'), RPOPLPUSH = moved,
   LMPOP = function(key, c, add)
     popped(key, add, pop_options(c))
-    pushed(key, add, pop_options(c)) -- removes them again if the command popped from another key
+    pushed(key, add, pop_options(c)) -- drops the restored items if the command popped from another key
   end,
   LSET = function(key, c, add) add('LSET', key, c[3], query('LINDEX', key, c[3]) or '') end,
   LTRIM = function(key, c, add)
@@ -136,7 +137,7 @@ local INVERSES = {
     popped(key, add, 'LEFT', head)
     popped(key, add, 'RIGHT', math.min(last < 0 and -last - 1 or length - last - 1, length - head))
   end,
-  -- LINSERT and LREM work by value, not by index, so their inverses first store a unique placeholder at the index.
+  -- LINSERT and LREM work by value, not by index, so the undo commands first store a unique placeholder at the index.
   LINSERT = function(key, c, add, placeholder)
     for _, at in ipairs(query('LPOS', key, c[4], 'COUNT', 1)) do
       add('LSET', key, c[3]:upper() == 'AFTER' and at + 1 or at, placeholder)
@@ -169,10 +170,10 @@ local INVERSES = {
 }
 local SEVERAL_KEYS = {SMOVE = true, LMOVE = true, RPOPLPUSH = true, LMPOP = true, ZMPOP = true}
 
--- Returns whether to log inverse commands instead of a copy, and the key's estimated size. Small keys are cheaper to
--- copy. Servers before Redis 7 always copy, because they cannot check the permissions for the inverse commands.
+-- Returns whether to log undo commands instead of a copy, and the key's estimated size. Small keys are cheaper to copy.
+-- Servers before Redis 7 always copy, because they cannot check the permissions for the undo commands.
 local function is_large(log, key)
-  -- MEMORY USAGE also counts a key that has expired but is not yet reclaimed, and the inverses need the key to exist.
+  -- Check EXISTS first: MEMORY USAGE also counts an expired key, and the undo commands need the key to exist.
   local memory = query('EXISTS', key) == 1 and query('MEMORY', 'USAGE', key) or 0
   return redis.acl_check_cmd and memory > math.min(SMALL, log.limit - log.size), memory
 end
@@ -214,7 +215,8 @@ local function record(log, key, command, number)
   table.insert(log, {steps = {step}})
 end
 
--- Replays the log in reverse. A step with a `late` function runs once per value it returns, as the step's third word.
+-- Replays the log in reverse. If a step has a `late` function, the step runs once for each value that the function
+-- returns, with that value as its third word.
 local function roll_back(log, replies)
   for i = #log, 1, -1 do
     local number = log[i].reverses

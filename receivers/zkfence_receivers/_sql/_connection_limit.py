@@ -30,8 +30,8 @@ _current: Final[ContextVar[weakref.ref[_Slot] | None]] = ContextVar("zkfence_slo
 class ConnectionLimit:
     """A FIFO semaphore for connections, in which one resource cannot take every slot.
 
-    A request that is nested in another, of any receiver, does not wait: the outer one may hold the last slot, or a mark
-    that the holders of all slots are waiting for. A request keeps its slot when it reconnects.
+    A request that is nested in another request, even of a different receiver, never waits. Waiting could deadlock,
+    because the outer request may hold the last slot or a contended mark. A request keeps its slot when it reconnects.
     """
 
     def __init__(self, limit: int, timeout: float, *, enforced: bool = True) -> None:
@@ -54,7 +54,7 @@ class ConnectionLimit:
     def slot(self, resources: Collection[str] = (), *, counted: bool = True) -> Iterator[None]:
         """Hold a slot for a request that locks the marks of ``resources``.
 
-        A request on the user's own connection is not ``counted``, but requests can be nested in it.
+        Pass ``counted=False`` for the user's own connection. That takes no slot, but nested requests still do not wait.
         """
         slot = _Slot(resources)
         try:
@@ -84,10 +84,10 @@ class ConnectionLimit:
             self._leave(slot)
 
     def _enter(self, slot: _Slot, counted: bool) -> bool:
-        """Return whether the request may start now. No waiter is overtaken, because none could use a free slot."""
+        """Return whether the request may start now. This keeps FIFO order, as freed slots go to waiters first."""
         if (reference := _current.get()) and (outer := reference()) and outer.in_use:
             return True
-        # Cleared through a flag instead of a context reset, because tasks started in a block copy the context.
+        # A flag marks the end of the request. Resetting the context variable would miss tasks that copied the context.
         slot.in_use = True
         _current.set(weakref.ref(slot))
         with self._lock:

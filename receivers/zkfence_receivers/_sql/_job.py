@@ -29,11 +29,11 @@ Grants: TypeAlias = Mapping[str, Claimant | Stamp]
 
 
 class Job:
-    """Numbers the requests of a block, and excludes other requests of the same grants until it exits.
+    """Numbers the requests of a block, and makes other requests of the same grants wait until it exits.
 
     Resources are sorted by name. Every worker locks marks in this order, so two jobs cannot deadlock on them.
-    ``resource`` is the first one, for errors that concern the whole block. No earlier holder can change data that was
-    read after ``claimed_at`` (monotonic seconds).
+    ``resource`` is the first one, used in errors about the whole block. ``claimed_at`` is the monotonic time of the
+    claim; no earlier holder can change data that was read after it.
     """
 
     def __init__(self, store: object, stamps: Mapping[str, Stamps], grants: Grants | None = None) -> None:
@@ -77,8 +77,8 @@ class Job:
     ) -> Iterator[C]:
         """Run ``block``, a context manager that admits the requests on entry and commits on exit.
 
-        The user's SQL cannot be hashed, so each request normally gets a random nonce. With ``deduplicate``, a repeated
-        op identifies a retry, unless other processes may be numbering requests from the same stamp.
+        The user's SQL cannot be hashed, so each request normally gets a random nonce. If ``deduplicate`` is true and no
+        other process can share the stamp, the nonce is omitted, so that a repeated op is recognized as a retry.
         """
         self.check()
         first, *others = self._stamps.values()

@@ -87,15 +87,15 @@ class BlockRequest(Request):
         return decision.mark
 
     def recorded_in(self, found: Mark | None) -> bool:
-        """Return whether the mark proves that the block was committed. Always false for an unnumbered request."""
+        """Return whether the mark shows that the block was committed. Always false for an unnumbered request."""
         stamp = self.stamp
         if found is None or stamp.op is None:
             return False
         return (found.token, found.holder, found.op, found.digest) == (stamp.token, stamp.holder, stamp.op, self.digest)
 
     def is_absent_from(self, found: Mark | None, floor: Token | None) -> bool:
-        """Return whether the mark proves that the block was not committed. ``written`` and ``op`` never decrease,
-        but the mark may have been retired, and the resource then claimed under another lock.
+        """Return whether the mark shows that the block was not committed, given that ``written`` and ``op`` never
+        decrease. Returns false if the mark may have been retired, or if another lock has claimed the resource.
         """
         stamp = self.stamp
         if found is None:
@@ -117,11 +117,10 @@ class TransactionBlock:
 
     @property
     def resource(self) -> str:
-        """The first resource, for errors that concern the whole block."""
         return self.requests[0].resource
 
     def recorded_in(self, found: Sequence[Mark | None]) -> bool:
-        """Return whether the marks prove that the block was committed. One is enough, because they commit together."""
+        """Return whether any mark shows that the block was committed. One is enough, because they commit together."""
         return any(map(BlockRequest.recorded_in, self.requests, found))
 
     def unknown(self, reason: str) -> OutcomeUnknown:
@@ -138,7 +137,7 @@ class TransactionBlock:
     ) -> None:
         """Raise the error that describes the transaction's outcome, unless the receiver's COMMIT succeeded.
 
-        ``found`` are the marks after the transaction ended, and ``floors`` those of any missing marks, read afterwards.
+        ``found`` holds the marks after the transaction ended. ``floors`` holds each missing mark's floor, read later.
         Pass ``by_user`` if the user's SQL may have ended the transaction, and ``aborted`` if it certainly rolled back.
         """
         resource = self.resource

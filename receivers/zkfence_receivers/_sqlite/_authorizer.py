@@ -33,8 +33,6 @@ _READS: Final = frozenset({sqlite3.SQLITE_READ, sqlite3.SQLITE_SELECT, sqlite3.S
 
 
 class _Violation(NamedTuple):
-    """A forbidden action, and whether it ends the transaction."""
-
     what: str
     ends: bool = False
 

@@ -46,7 +46,6 @@ class SqlitePool:
         return self._database.path in _unusable
 
     def take(self, resource: str, deadline: float) -> Connection:
-        """Return an idle or new connection, which later requests may reuse."""
         with self._lock:
             self._enter(resource)
             if self._idle:
@@ -131,8 +130,8 @@ class SqlitePool:
 class BorrowedConnection:
     """A context manager that borrows a connection, and returns it to the pool even after an error.
 
-    If a commit could not be synced, the connection *must* stay open: otherwise the next process to open the database
-    would recover that commit from the WAL. While the database is open, the next commit overwrites it.
+    If the fsync of a commit failed, the connection *must* stay open. Otherwise the next process to open the database
+    would recover the failed commit from the WAL. While the database stays open, the next commit overwrites it.
     """
 
     _connection: Connection | None = None
@@ -224,11 +223,10 @@ class WriteLock:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self.release = self._lock.release
-        """Raises RuntimeError if not held. A C method, so a signal handler cannot interrupt it on entry."""
+        """Release the lock, or raise RuntimeError. This is the C method, so a signal handler cannot interrupt it."""
 
     @property
     def is_owned(self) -> bool:
-        """Whether the current thread holds the lock."""
         return self._lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # as in threading.Condition
 
     def acquire(self, timeout: float) -> bool:

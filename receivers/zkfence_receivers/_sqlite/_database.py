@@ -38,8 +38,8 @@ _SETTINGS: Final = {"synchronous": 3, "fullfsync": 1, "checkpoint_fullfsync": 1}
 
 
 class Connection(sqlite3.Connection):
-    """A connection that tracks the ``files`` it has open (empty once closed), the state of their ``directory`` at
-    the last check, and the row and text ``factories`` for the user's SQL.
+    """A connection with extra state. ``files`` identifies its open files (empty once closed). ``directory`` is the
+    state of their directory at the last check. ``factories`` holds the user's row and text factories.
     """
 
     files: Files = ()
@@ -153,7 +153,6 @@ class DatabaseFile:
             connection.directory = directory
 
     def begin(self, connection: sqlite3.Connection, resource: str, deadline: float) -> None:
-        """Begin a transaction that holds the write lock. Raises `StoreBusy` at the deadline."""
         self.retry(lambda: connection.execute("BEGIN IMMEDIATE"), resource, deadline)
 
     def retry(self, attempt: Callable[[], T], resource: str, deadline: float) -> T:

@@ -23,8 +23,6 @@ def translate(resource: str, error: sqlite3.Error | OverflowError) -> ReceiverEr
 
 
 class translated:  # noqa: N801  # a class is faster than @contextmanager on this hot path
-    """A context manager that applies `translate` to errors from code that commits nothing."""
-
     def __init__(self, resource: str) -> None:
         self._resource = resource
 

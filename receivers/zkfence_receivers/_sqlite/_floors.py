@@ -1,4 +1,4 @@
-"""Floors, which replace retired marks. Their table is created on first use, with a trigger for older workers."""
+"""Floors, which replace retired marks. A trigger enforces them for old versions. Both are created on first use."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def raise_floor(connection: sqlite3.Connection, prefix: str, floor: Token) -> To
 
 
 def delete_batch(connection: sqlite3.Connection, prefix: str, after: str) -> tuple[str | None, int]:
-    """Examine the next marks after the encoded name ``after``. Return the last one, and how many were deleted."""
+    """Scan one page of marks and delete the retirable ones. Return the next ``after`` and the number deleted."""
     [(last,)] = connection.execute(_LAST, (after,))
     return last, connection.execute(_DELETE, (prefix, int(floors(connection).get(prefix, 0)), after, last)).rowcount
 

@@ -42,7 +42,7 @@ class ReadOnlyDatabase(DatabaseFile):
 
         while True:
             before = _state_of(self.path)
-            # A timestamp in the future, after the clock was set back, also differs from that of the next change.
+            # A timestamp in the future (the clock was set back) is reliable too, because any change will replace it.
             is_reliable = is_settled(before) or before[2] > time.time_ns()
             with translated(resource), BorrowedConnection(connections, resource, deadline, reusable=False) as reader:
                 try:
@@ -53,7 +53,7 @@ class ReadOnlyDatabase(DatabaseFile):
                     if is_reliable and _state_of(self.path) == before and reader.files == self._logs():
                         if code_of(error) not in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY):
                             raise
-                        if time.monotonic() > deadline:  # until then, a writer may be about to create the -shm file
+                        if time.monotonic() > deadline:  # wait, as a writer may be about to create the -shm file
                             raise StoreFailed(resource, _UNRECOVERED.format(self.path, error)) from error
             if is_reliable and time.monotonic() > deadline:
                 raise self.busy(resource)

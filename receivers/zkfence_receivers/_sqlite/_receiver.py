@@ -206,7 +206,7 @@ class SqliteReceiver(Receiver):
         Read inside the block, because an earlier holder can write until it starts. A rollback leaves no claim. Raises
         the errors of `claim`, and otherwise works like `SqliteHandle.transaction`.
         """
-        if isinstance(request, Request):  # the only argument that earlier releases accepted
+        if isinstance(request, Request):  # older versions accepted only a Request
             return self._block([BlockRequest(**{each.name: getattr(request, each.name) for each in fields(request)})])
         return Job.of(self, request, grant).run(self._block, deduplicate=True)
 
@@ -282,7 +282,7 @@ class SqliteReceiver(Receiver):
         return WriteTransaction(self._connections, self._database, resource, self._deadline(), prepare)
 
     def _check_not_in_block(self, resource: str) -> None:
-        """Reject a nested write with another grant, which would deadlock. The same grant gets `TurnHeld` earlier."""
+        """Reject a write inside a block, which would deadlock. The block's own grant raises `TurnHeld` earlier."""
         if self._connections.write_lock.is_owned:
             raise ReceiverError(
                 resource,

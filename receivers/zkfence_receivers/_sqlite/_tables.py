@@ -104,7 +104,6 @@ def read_state(connection: sqlite3.Connection, resource: str, *, data: bool = Fa
 
 
 def size_of(connection: sqlite3.Connection, resource: str) -> int | None:
-    """Return the size of the data in bytes, or ``None`` if there is none."""
     row = connection.execute(_SIZE, (_key(resource),)).fetchone()
     return None if row is None else int(row[0])
 
@@ -115,7 +114,7 @@ def put_mark(connection: sqlite3.Connection, resource: str, mark: Mark) -> None:
 
 
 def put_next_mark(connection: sqlite3.Connection, request: Request) -> bool:
-    """Admit the current holder's next write in one statement. Return false, with no change, for any other request."""
+    """Update the mark for the current holder's next write. For any other request, change nothing and return false."""
     stamp = request.stamp
     if stamp.op is None or stamp.mode is not Mode.WRITE:
         return False

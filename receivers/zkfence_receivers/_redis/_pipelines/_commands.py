@@ -71,8 +71,8 @@ UNKNOWN: Final = "unknown"
 class Command:
     """The key positions and type constraints of a command.
 
-    ``kind`` is the type that its key must have if it exists, and has afterwards; ``None`` accepts any type. In that
-    case ``after`` is the resulting type of the written keys, or ``None`` if unchanged. ``patterns`` match the arguments
+    ``kind`` is the type that the command's key must have, or ``None`` for any type. If ``kind`` is ``None``, ``after``
+    is the new type of the written keys, or ``None`` if their type does not change. ``patterns`` match the arguments
     with which the command can neither fail nor return an integer above 2**53.
     """
 
@@ -83,7 +83,6 @@ class Command:
     patterns: tuple[ArgumentPattern, ...] = ()
 
     def written(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Return the subset of ``keys`` that the command may change."""
         match self.writes:
             case "all":
                 return keys
@@ -220,8 +219,9 @@ _WIDE: Final = re.compile(rb"[uU](5[4-9]|6[0-9])|[iI](5[5-9]|6[0-9])")
 
 @dataclass(frozen=True, slots=True)
 class NamedCommand:
-    """A command resolved from its redis-py name, ``parser``, such as ``XGROUP CREATE``. ``packed`` is the encoded
-    first word of that name, and the remaining ``words`` are sent as arguments."""
+    """A command found by name. ``parser`` is redis-py's name for it, such as ``XGROUP CREATE``. ``packed`` is the
+    encoded first word of that name. ``words`` holds the remaining words, which are sent as arguments.
+    """
 
     command: Command
     parser: str

@@ -19,8 +19,6 @@ MAX_UNDO_LIMIT: Final = 2**32 - 1
 
 
 class PipelineBase(Recorder):
-    """The state and validation shared by blocking and asyncio pipelines."""
-
     def __init__(self, stamps: Stamps, allowed: AllowedKeys, encoder: Encoder, undo_limit: int) -> None:
         if type(undo_limit) is not int or not 0 <= undo_limit <= MAX_UNDO_LIMIT:
             raise ValueError(f"undo_limit must be a number of bytes from 0 to 2**32-1, got {undo_limit!r}")
@@ -97,7 +95,7 @@ class Pipeline(PipelineBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._end(failed=kind is not None):
-            self._stamps.check()  # check before locking, which could deadlock after a fork
+            self._stamps.check()  # check first, because taking the lock could deadlock after a fork
             with self._stamps.turn:
                 self._store_results(self._perform(self._request(self._stamps.take())))
 

@@ -36,7 +36,7 @@ class Pipeline(PipelineBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._end(failed=kind is not None):
-            self._stamps.check()  # check before locking, which could deadlock after a fork
+            self._stamps.check()  # check first, because taking the lock could deadlock after a fork
             async with turn_of(self._stamps):
                 self._store_results(await self._perform(self._request(self._stamps.take())))
 

@@ -33,18 +33,17 @@ _ATTRIBUTE_HINTS: Final = {
 
 
 class PipelineState(Enum):
-    """The lifecycle of a pipeline's ``with`` block."""
-
     NEW = "new"
     OPEN = "open"
     CLOSED = "over"
 
 
-@dataclass(slots=True)  # not frozen, which would dominate the cost of queueing a command
+@dataclass(slots=True)  # not frozen, because a frozen dataclass would make queueing a command much slower
 class RecordedCommand:
     """A queued command, with the ``keys`` that it accesses and the ``written`` keys that it may change.
 
-    ``cannot_fail`` assumes keys of the right types. ``parser`` and ``options`` select redis-py's response callback.
+    ``cannot_fail`` is true if the command always succeeds on keys of the right types. ``parser`` names redis-py's
+    response callback, and ``options`` are passed to that callback.
     """
 
     command: Command
@@ -57,8 +56,6 @@ class RecordedCommand:
 
 
 class Encoder(Protocol):
-    """A typed subset of redis-py's encoder interface."""
-
     def encode(self, value: object) -> bytes | bytearray | memoryview: ...
     def decode(self, value: object) -> object: ...
 

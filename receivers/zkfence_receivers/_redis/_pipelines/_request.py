@@ -18,7 +18,7 @@ from ._msgpack import Unpacked, pack_integer, pack_list, pack_text, unpack
 from ._recorder import Encoder, RecordedCommand
 
 _UNCHANGED: Final = "as before"  # the type of a key that the pipeline has not changed yet
-_DATA: Final = 2  # position of the data key in the call, after the mark's
+_DATA: Final = 2  # position of the data key in KEYS; the mark's key is first
 _EXACT: Final = frozenset({"INCR", "INCRBY", "DECR", "DECRBY", "HINCRBY"})
 # Options that redis-py's pipelines remove before they parse a reply.
 _IGNORED_OPTIONS: Final = frozenset({"keys", "NEVER_DECODE", "EMPTY_RESPONSE"})
@@ -113,7 +113,7 @@ def _expectation(expectation: Expectation, numbers: Mapping[bytes, bytes]) -> by
 
 
 def _uses(recorded: Sequence[RecordedCommand], numbers: Mapping[bytes, bytes]) -> bytes:
-    """Encode each command's keys and written keys. Nothing can fail after the last one, so omit its writes."""
+    """Encode each command's keys and written keys. The last command is never undone, so its writes are omitted."""
     uses = [(each.keys, each.written) for each in recorded[:-1]] + [(recorded[-1].keys, ())]
     return pack_list([pack_list([pack_list([numbers[key] for key in keys]) for keys in use]) for use in uses])
 

@@ -53,7 +53,7 @@ class OrmBlock(ABC):
         self._joined = Joined(None)
         self._fence: contextlib.AbstractContextManager[object] | None = None
         self._exiting = False
-        self._fence_error: BaseException | None = None  # replaces the block's error, for example with StaleToken
+        self._fence_error: BaseException | None = None  # such as StaleToken; replaces the block's own error
 
     @contextlib.contextmanager
     def run(self, fence: Fence) -> Iterator[None]:
@@ -82,7 +82,7 @@ class OrmBlock(ABC):
 
     @abstractmethod
     def _check_usable(self) -> None:
-        """Raise TypeError if the transaction belongs to an enclosing block, which must not be rolled back."""
+        """Raise TypeError if an enclosing block owns the transaction. This error must not cause a rollback."""
 
     @abstractmethod
     def _begin(self) -> Joined:

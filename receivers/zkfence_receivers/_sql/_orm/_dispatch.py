@@ -129,7 +129,7 @@ def driver_connection(given: Any) -> Any:
 
 
 def async_block_of(given: Any) -> OpenBlock | None:
-    """Return the open block of an ``AsyncSession`` or an async SQLAlchemy or driver connection, without I/O."""
+    """Return the open block of an asyncio session or connection, without I/O."""
     if hasattr(given, "run_sync"):
         from ._sqlalchemy import fenced_connection
 

@@ -18,7 +18,7 @@ from ._block import Joined, OrmBlock
 from ._django_objects import SavedObjects, SnapshotHook, blocks
 from ._write_guard import NESTED, current_guard
 
-_TEST_PREFIX: Final = "test_"  # Django's test runner does not record that it has switched databases
+_TEST_PREFIX: Final = "test_"  # the only sign that Django's test runner has switched databases
 
 
 def _check_statement(execute: Callable[..., Any], statement: Any, parameters: Any, many: bool, context: Any) -> Any:
@@ -35,7 +35,7 @@ def _check_statement(execute: Callable[..., Any], statement: Any, parameters: An
 
 def _watch_connection(connection: Any, **_: object) -> None:
     if _check_statement not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _check_statement)  # insert first: execute_wrapper() pops the last one
+        connection.execute_wrappers.insert(0, _check_statement)  # prepend, because execute_wrapper() pops the last
 
 
 connection_created.connect(_watch_connection)
@@ -81,7 +81,7 @@ class DjangoBlock(OrmBlock):
         return Joined(self._connection.connection)
 
     def _check_test_database(self) -> None:
-        """Warn if only Django uses a test database. On MySQL, a separate database for marks may be intentional."""
+        """Warn if Django uses a test database but the receiver does not. Other mismatches can be intended on MySQL."""
         configured = self._connection.settings_dict
         name, chosen = str(configured["NAME"]), str(configured["TEST"].get("NAME") or _TEST_PREFIX)
         if self._database is None or not name.startswith((_TEST_PREFIX, chosen)):
@@ -108,7 +108,7 @@ class DjangoBlock(OrmBlock):
                 message=f"{resource!r}: the block was rolled back, because it called set_rollback(True), closed its "
                 "connection or continued after a database error. Wrap statements that may fail in atomic()",
             )
-        # Defer the hooks: Django drops them after a lost response, and their errors would look like commit errors.
+        # Defer the hooks: Django drops them after a lost response, and hook errors would look like commit errors.
         hooks, connection.run_on_commit = connection.run_on_commit, []
         with connection.wrap_database_errors:
             self._commit_fence()

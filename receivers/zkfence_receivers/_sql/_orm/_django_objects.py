@@ -44,7 +44,7 @@ class _Snapshot:
         self.time = at
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return tuple, ()  # a cached instance must unpickle without zkfence
+        return tuple, ()  # pickle as an empty tuple, so that cached instances can be loaded without zkfence
 
 
 def _values(instance: Any) -> dict[str, Any]:
@@ -124,8 +124,6 @@ class SnapshotHook(functools.partial[None]):
 
 
 class SavedObjects:
-    """Tracks and checks the instances that one block saves."""
-
     def __init__(self, connection: Any, job: Job) -> None:
         self._connection = connection
         self._job = job

@@ -74,7 +74,7 @@ class ConnectionBlock(OrmBlock):
     def _watch(self, listeners: contextlib.ExitStack) -> None:
         _guards[self._given] = _guards[self._connection] = self._guard
         self._guard.connection = self._joined.connection
-        # A failed flush rolls back while handling its error. Pass that error on, as it may indicate a stale token.
+        # If a failed flush causes the rollback, pass its error to the fence, because it may indicate a stale token.
         _listen(listeners, self._connection, "rollback", lambda _: self._abort_fence(sys.exception()))
         if not self._joined.commits:
             return
@@ -95,7 +95,7 @@ class ConnectionBlock(OrmBlock):
 
     def _commit(self) -> None:
         self._given.commit()
-        self._commit_fence()  # no-op unless a dialect bypassed the proxy, which the fence then reports
+        self._commit_fence()  # a no-op, unless the dialect bypassed the patched commit(); then this raises
 
     def _discard(self) -> None:
         self._drop_lost_connection()
@@ -154,7 +154,7 @@ class SessionBlock(ConnectionBlock):
             _listen(listeners, session, name, listener)
 
     def _before_other_commit(self, connection: Any) -> None:
-        """Commit the fenced connection before the session's other binds, so that a rejection stops them all."""
+        """Commit the fenced connection before the session's other connections, so that a rejection aborts them all."""
         try:
             self._commit_fence()
         except BaseException:

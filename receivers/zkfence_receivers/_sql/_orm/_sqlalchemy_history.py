@@ -22,9 +22,9 @@ _NULL: Final = pickle.dumps(None)
 class History:
     """The load history of one object. Times are in monotonic seconds.
 
-    All values were read at or after ``loaded``. ``filtered`` is the time of the first load that may have filtered its
+    All values were read at or after ``loaded``. ``filtered`` is the time of the first load that may have filtered the
     relationships. ``originals`` holds pickled snapshots of mutable values and of columns that an INSERT left NULL.
-    ``late`` is set if it has unchecked values from a query that started before the current transaction or block.
+    ``late`` is true if the object has unchecked values from a query that predates the current transaction or block.
     """
 
     loaded: float

@@ -19,8 +19,6 @@ from ._sqlalchemy_history import began, history_of, note_begin
 
 
 class LoadedObjects:
-    """Tracks and checks a session's objects during one block."""
-
     def __init__(self, session: Any, connection: Any, job: Job) -> None:
         self._session = session
         self._job = job
@@ -89,7 +87,7 @@ class LoadedObjects:
         self._attached = [each for each in self._attached if id(each) not in written]
 
     def checked_methods(self) -> dict[str, Callable[..., Any]]:
-        """Return checking wrappers for the session methods that write external objects without firing an event."""
+        """Return wrappers that check for lost updates in ``merge`` and ``bulk_save_objects``, which fire no event."""
         plain_merge, plain_bulk_save = self._session.merge, self._session.bulk_save_objects
 
         def merge(instance: Any, **options: Any) -> Any:

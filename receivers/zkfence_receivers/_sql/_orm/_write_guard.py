@@ -28,7 +28,7 @@ _guards: Final[ContextVar[tuple[Guard, ...]]] = ContextVar("zkfence_guards", def
 
 
 class Guard:
-    """Detects unfenced writes in the thread or task that enters it. Raises if ``strict``, and warns otherwise."""
+    """Detects unfenced writes in the current thread or task. Raises if ``strict`` is true, and warns otherwise."""
 
     def __init__(self, resource: str, *, strict: bool) -> None:
         self.resource = resource
