@@ -33,7 +33,7 @@ _DISK_SIZE: Final = 16 * 2**20
 _JVM_OPTIONS: Final = ("-Dzookeeper.preAllocSize=256",)
 _FIRST_GROUP: Final = 61_000  # first of the unassigned Unix group IDs that the servers run with
 
-Rack = Sequence[Proxy]
+ProxyGroup = Sequence[Proxy]
 """The proxies shared by a group of workers, one per ZooKeeper server."""
 
 
@@ -46,7 +46,7 @@ class Environment:
 
     worker_options: WorkerOptions  # connects directly, bypassing the proxies
     ensemble: LocalEnsemble
-    racks: Sequence[Rack]
+    racks: Sequence[ProxyGroup]
     workers: Workers
     programs: Sequence[str]
     program_workers: Workers

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from tests.tools.proxy import CREATE2, DELETE, MULTI, of
 
 from .. import _network
-from .._environment import SESSION_TIMEOUT, Environment, Rack
+from .._environment import SESSION_TIMEOUT, Environment, ProxyGroup
 
 
 def cut_links(env: Environment, rng: random.Random) -> Iterator[None]:
@@ -75,11 +75,11 @@ def silent_links(env: Environment, rng: random.Random) -> Iterator[None]:
     yield
 
 
-def _ports(rack: Rack) -> str:
+def _ports(rack: ProxyGroup) -> str:
     return f"{{ {', '.join(str(link.port) for link in rack)} }}"
 
 
-def _heal_after(env: Environment, rack: Rack, seconds: float) -> Iterator[None]:
+def _heal_after(env: Environment, rack: ProxyGroup, seconds: float) -> Iterator[None]:
     env.wait(seconds)
     for link in rack:
         link.heal()

@@ -103,7 +103,7 @@ def test_failed_server_is_tried_last() -> None:
 
 def test_leave_server_does_nothing_on_closed_client() -> None:
     client = zkfence.Client("127.0.0.1:1,127.0.0.2:1")
-    client._connection.has_choice = True
+    client._connection.has_multiple_servers = True
     client.leave_server()
     assert not client._queue
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from zkfence._core._attempt import Attempt, AttemptState
-from zkfence._core._cache import LockFacts, Namespace
+from zkfence._core._cache import CachedLock, Namespace
 from zkfence._core._layout import Layout
 from zkfence._core._operations import Batch, Children, Deleted, Listing, Node, PastHolder, Seal, WaitChanged
 from zkfence._core._queue import Queue, StartOver
@@ -24,7 +24,7 @@ def waiting(owner=8) -> Any:
         Layout("/zkfence"), "a", "guid", b"{}", state=AttemptState.QUEUED, epoch=1, path=path(1), czxid=6, session_id=7,
         connection=SessionView.connection,
     )  # fmt: skip
-    facts = LockFacts(Namespace(SEAL, "id", 0), 1, older_epochs_empty=True)
+    facts = CachedLock(Namespace(SEAL, "id", 0), 1, older_epochs_empty=True)
     steps = Queue(attempt, SessionView(), facts, 1, wait=True, ceiling=9).run(Node(b"", Stat(3, numChildren=2)))
     next(steps)
     assert steps.send(replies(Node(b'{"handoff":1}', Stat(5, owner)))) == WaitChanged()

@@ -474,12 +474,12 @@ def test_lease_is_measured_from_request_send_time(
 ) -> None:
     reports: list[tuple[float, float]] = []
 
-    def proved(lease: Lease, sent_at: float, answered_at: float, timeout: float) -> None:
+    def record_write(lease: Lease, sent_at: float, answered_at: float, timeout: float) -> None:
         reports.append((sent_at, answered_at))
         real(lease, sent_at, answered_at, timeout)
 
-    real = Lease.proved
-    monkeypatch.setattr(Lease, "proved", proved)
+    real = Lease.record_write
+    monkeypatch.setattr(Lease, "record_write", record_write)
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as proxy,
         zkfence.connect(proxy.address, session_timeout=10.0) as client,

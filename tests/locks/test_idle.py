@@ -111,7 +111,7 @@ def test_newly_started_kazoo_client_acquires_without_waiting(zkfence_ensemble, z
 
 def test_acquire_waits_for_valid_lease_if_connect_time_is_unknown(zkfence_ensemble, zkfence_namespace, monkeypatch):
     monkeypatch.setattr(_session, "thread_started_at", lambda client: -math.inf)
-    monkeypatch.setattr(_session, "_PROOF_TIME", TIMEOUT)
+    monkeypatch.setattr(_session, "_CONFIRM_TIME", TIMEOUT)
     with zkfence_ensemble.client(session_timeout=SESSION_TIMEOUT) as client:
         began = now()
         FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=0.1).release()

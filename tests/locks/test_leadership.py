@@ -107,13 +107,13 @@ def test_application_error_propagates_and_releases_lock(lock: FencedLock, other:
 
 @pytest.mark.parametrize("expected", [StaleToken, LockLost])
 def test_leadership_propagates_errors_from_lock_in_other_namespace(zk, lock, zkfence_namespace, expected):
-    namesake, store = FencedLock(zk, "a", namespace=f"{zkfence_namespace}-other"), MemoryReceiver()
+    unencoded_pointer, store = FencedLock(zk, "a", namespace=f"{zkfence_namespace}-other"), MemoryReceiver()
 
     def lead():
         leadership = Leadership(lock)
         for term in leadership:
             leadership.stop()
-            with term as leader, namesake as grant:
+            with term as leader, unencoded_pointer as grant:
                 assert grant.token == leader.token
                 if expected is LockLost:
                     zk.delete(grant.path)
@@ -121,7 +121,7 @@ def test_leadership_propagates_errors_from_lock_in_other_namespace(zk, lock, zkf
                     grant.check()
                 late = store.claim("r", grant.delegate())
                 grant.release()
-                with namesake as successor:
+                with unencoded_pointer as successor:
                     store.claim("r", successor)
                 late.write(b"late")
 

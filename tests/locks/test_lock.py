@@ -165,13 +165,13 @@ def test_exit_of_lost_grant_does_not_release_new_holder(
     entered.release()
 
 
-AWKWARD = ["a/b", "a//b", "..", ".", "é", "e\u0301", "🔒", "\0", "a\nb", "zookeeper", "x" * 255, "A", "a", " "]
+SPECIAL_NAMES = ["a/b", "a//b", "..", ".", "é", "e\u0301", "🔒", "\0", "a\nb", "zookeeper", "x" * 255, "A", "a", " "]
 
 
 def test_distinct_names_are_distinct_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:
-    grants = [FencedLock(zk, name, namespace=zkfence_namespace).try_acquire() for name in AWKWARD]
+    grants = [FencedLock(zk, name, namespace=zkfence_namespace).try_acquire() for name in SPECIAL_NAMES]
     assert all(grant is not None for grant in grants)
-    assert len({grant.path for grant in grants if grant}) == len(AWKWARD)
+    assert len({grant.path for grant in grants if grant}) == len(SPECIAL_NAMES)
     for grant in grants:
         assert grant is not None
         grant.release()

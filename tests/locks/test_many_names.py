@@ -14,7 +14,7 @@ from zkfence._admin._repair import repair
 from zkfence._core._operations import Batch, Children, Multi
 from zkfence._session._driver import Driver
 from zkfence.cli._app import app
-from zkfence.cli._check import _access, _worker
+from zkfence.cli._check import _access, _session_and_namespace
 
 ACL = [make_digest_acl("worker", "secret", all=True)]
 ABOVE = Token.of(5, 0)
@@ -56,7 +56,7 @@ def test_check_warns_about_many_names_without_listing_them(connect, zkfence_name
         use(worker, zkfence_namespace, f"order-{number}", acl=ACL)
     worker.set_acls(f"{zkfence_namespace}/locks/order-4/5", [*ACL, make_digest_acl("guest", "pw", read=True)])
     monkeypatch.setattr(_access, "_MAX_NODES", 4, raising=False)
-    monkeypatch.setattr(_worker, "_MANY_NAMES", 5, raising=False)
+    monkeypatch.setattr(_session_and_namespace, "_MANY_NAMES", 5, raising=False)
     sent = []
     before_batch.append(sent.extend)
 

@@ -53,11 +53,11 @@ def test_self_deadlock_is_detected_across_lock_objects(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     twin = FencedLock(zk, "a", namespace=zkfence_namespace)
-    namesake = FencedLock(zk, "a", namespace=f"{zkfence_namespace}/elsewhere")
+    unencoded_pointer = FencedLock(zk, "a", namespace=f"{zkfence_namespace}/elsewhere")
     with lock:
         with pytest.raises(WouldDeadlock):
             twin.acquire()
-        namesake.acquire(timeout=60).release()
+        unencoded_pointer.acquire(timeout=60).release()
     twin.acquire(timeout=60).release()
 
 

@@ -19,7 +19,6 @@ from zkfence_receivers import (
     Request,
     StaleToken,
     Stamp,
-    StoreFailed,
     Token,
     TokenRegressed,
     aio,
@@ -106,9 +105,6 @@ def test_request_cancelled_before_start_is_never_sent(gated: GatedStore) -> None
 
 
 def test_cancelled_request_releases_lock_even_if_it_fails(gated: GatedStore) -> None:
-    def fail(data: bytes) -> None:
-        raise StoreFailed("r", "broken")
-
     async def main() -> None:
         handle = await aio.in_threads(gated).claim("r", Grant())
         slow = asyncio.create_task(handle.write(b"slow"))

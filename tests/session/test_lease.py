@@ -11,7 +11,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from zkfence._core._queue import is_proved
+from zkfence._core._queue import is_session_confirmed
 from zkfence._session._lease import Lease
 
 TICK = 6.0  # seconds; the longest supported tickTime, twice ZooKeeper's default
@@ -76,10 +76,10 @@ def simulate(lease: Lease, leader: Leader, timeline: list[Request]) -> list[tupl
         answered_at = clock = arrived_at + request.back
         bisect.insort(leader.arrivals, arrived_at)
         if request.is_write:
-            lease.proved(sent_at, answered_at, leader.timeout)
+            lease.record_write(sent_at, answered_at, leader.timeout)
             written.append((arrived_at, answered_at))
         else:
-            lease.touched(sent_at, answered_at, leader.timeout)
+            lease.record_renewal(sent_at, answered_at, leader.timeout)
     return written
 
 
@@ -112,20 +112,20 @@ def test_first_write_after_idle_period_starts_lease_from_earlier_ping(timeout, i
     lease, interval = Lease(), timeout / 6 * 1.1
     lease.connected(0.0, 0.0)
     for ping in range(int(idle / interval) + 1):
-        lease.touched(ping * interval, ping * interval, timeout)
+        lease.record_renewal(ping * interval, ping * interval, timeout)
     assert lease.ends_at(timeout) == -math.inf, "a server without a leader responds to pings, too"
     clock = idle
     for _ in range(10):
-        lease.proved(clock, clock, timeout)
-        clock = lease.beat_due_at(timeout)
+        lease.record_write(clock, clock, timeout)
+        clock = lease.heartbeat_due_at(timeout)
         assert lease.ends_at(timeout) - clock > 0.48 * timeout
 
 
 def test_gap_between_pings_shortens_next_lease():
     lease = Lease()
-    lease.touched(0.0, 0.0, 10.0)
-    lease.touched(9.0, 9.0, 10.0)
-    lease.proved(9.1, 9.1, 10.0)
+    lease.record_renewal(0.0, 0.0, 10.0)
+    lease.record_renewal(9.0, 9.0, 10.0)
+    lease.record_write(9.1, 9.1, 10.0)
     assert lease.ends_at(10.0) == pytest.approx(9.9)
 
 
@@ -134,33 +134,33 @@ def test_gap_between_pings_shortens_next_lease():
 def test_lease_of_new_grant_leaves_time_for_heartbeats(timeout, pause):
     lease, clock = Lease(), pause * timeout
     lease.connected(0.0, 0.0)
-    lease.proved(clock, clock, timeout)
-    if is_proved(SimpleNamespace(remaining=lambda: lease.ends_at(timeout) - clock, session_timeout=timeout)):
+    lease.record_write(clock, clock, timeout)
+    if is_session_confirmed(SimpleNamespace(remaining=lambda: lease.ends_at(timeout) - clock, session_timeout=timeout)):
         for _ in range(5):
-            clock = lease.beat_due_at(timeout)
+            clock = lease.heartbeat_due_at(timeout)
             assert clock < lease.warns_at(timeout)
-            lease.proved(clock, clock, timeout)
+            lease.record_write(clock, clock, timeout)
 
 
 def test_lease_is_not_renewed_immediately_after_long_pause() -> None:
     lease = Lease()
     for moment in (0.0, 1.5, 3.0):
-        lease.proved(moment, moment + 0.01, 10.0)
-    lease.proved(14.0, 14.01, 10.0)
+        lease.record_write(moment, moment + 0.01, 10.0)
+    lease.record_write(14.0, 14.01, 10.0)
     assert lease.ends_at(10.0) < 14.0, "the response proves that the session is alive, but not for how long"
-    lease.proved(14.5, 14.51, 10.0)
+    lease.record_write(14.5, 14.51, 10.0)
     assert lease.ends_at(10.0) < 14.0, "the leader may not have polled in between"
-    lease.proved(16.8, 16.81, 10.0)
+    lease.record_write(16.8, 16.81, 10.0)
     assert lease.ends_at(10.0) == pytest.approx(14.0 + 9.9)
 
 
 def test_interval_between_writes_excludes_response_latency() -> None:
     """Both writes may have reached the follower between the same two polls by the leader."""
     lease = Lease()
-    lease.proved(0.0, 1.0, 10.0)
-    lease.proved(3.0, 3.0, 10.0)
+    lease.record_write(0.0, 1.0, 10.0)
+    lease.record_write(3.0, 3.0, 10.0)
     assert lease.ends_at(10.0) < 0
-    lease.proved(3.8, 3.8, 10.0)
+    lease.record_write(3.8, 3.8, 10.0)
     assert lease.ends_at(10.0) == pytest.approx(9.9)
 
 
@@ -183,7 +183,7 @@ def test_lease_starts_at_connect_once_confirmed_by_write(
 def test_write_sent_before_connect_does_not_confirm_connection() -> None:
     lease = Lease()
     lease.connected(5.0, 6.0)
-    lease.proved(5.5, 6.5, 10.0)
+    lease.record_write(5.5, 6.5, 10.0)
     assert lease.ends_at(10.0) < 0
 
 
@@ -191,17 +191,17 @@ def test_write_sent_before_connect_does_not_confirm_connection() -> None:
 def test_two_writes_within_one_leader_poll_do_not_start_lease(timeout: float, tick: float) -> None:
     lease, leader = Lease(), Leader(timeout, first_poll=-0.01 * tick, tick=tick)
     leader.arrivals += [0.0, 0.48 * tick]
-    lease.proved(0.0, 0.0, timeout)
-    lease.proved(0.48 * tick, 0.48 * tick, timeout)
+    lease.record_write(0.0, 0.0, timeout)
+    lease.record_write(0.48 * tick, 0.48 * tick, timeout)
     assert leader.last_activity(0.48 * tick) < 0
     assert lease.ends_at(timeout) < 0
-    lease.proved(0.6 * tick, 0.6 * tick, timeout)
+    lease.record_write(0.6 * tick, 0.6 * tick, timeout)
     assert lease.ends_at(timeout) == pytest.approx(timeout * 0.99)
 
 
 def test_no_lease_before_first_write() -> None:
     assert Lease().ends_at(10.0) == float("-inf")
-    assert Lease().beat_due_at(10.0) == float("-inf")
+    assert Lease().heartbeat_due_at(10.0) == float("-inf")
 
 
 @pytest.mark.parametrize("timeout", [0.4, 1.0, 4.0, 6.0, 10.0, 60.0])
@@ -209,8 +209,8 @@ def test_timely_heartbeats_keep_wide_lease_margin(timeout: float) -> None:
     lease, clock, left = Lease(), 0.0, []
     lease.connected(0.0, 0.0)
     for _ in range(50):
-        lease.proved(clock, clock, timeout)
-        due = lease.beat_due_at(timeout)
+        lease.record_write(clock, clock, timeout)
+        due = lease.heartbeat_due_at(timeout)
         assert clock < due <= clock + timeout / 6
         left.append((lease.ends_at(timeout) - due) / timeout)
         clock = due
@@ -222,8 +222,8 @@ def test_timely_heartbeats_keep_wide_lease_margin(timeout: float) -> None:
 def test_memory_is_bounded_under_many_writes() -> None:
     lease = Lease()
     for number in range(10_000):
-        lease.proved(number / 1000, number / 1000, 10.0)
-    assert len(lease._unproven) < 10
+        lease.record_write(number / 1000, number / 1000, 10.0)
+    assert len(lease._unconfirmed) < 10
     assert lease.ends_at(10.0) > 9.999 - 3.5 + 9.9
 
 
@@ -232,7 +232,7 @@ def test_out_of_order_responses_never_shorten_lease(writes: list[tuple[float, fl
     lease = Lease()
     ends = []
     for sent_at, taken in writes:
-        lease.proved(sent_at, sent_at + taken, 10.0)
+        lease.record_write(sent_at, sent_at + taken, 10.0)
         ends.append(lease.ends_at(10.0))
     assert ends == sorted(ends)
 
@@ -241,10 +241,10 @@ def test_first_write_after_reconnect_extends_lease_immediately() -> None:
     """Without a reconnect, a write this close to the previous one would not extend the lease."""
     lease = Lease()
     lease.connected(5.0, 5.0)
-    lease.proved(10.0, 10.1, 10.0)
+    lease.record_write(10.0, 10.1, 10.0)
     before = lease.ends_at(10.0)
-    lease.proved(10.2, 10.3, 10.0)
+    lease.record_write(10.2, 10.3, 10.0)
     assert lease.ends_at(10.0) == before
     lease.connected(10.3, 10.31)
-    lease.proved(10.32, 10.4, 10.0)
+    lease.record_write(10.32, 10.4, 10.0)
     assert lease.ends_at(10.0) == pytest.approx(10.3 + 9.9)

@@ -123,7 +123,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "goes on with the numbers of an earlier namespace",
-        {_cache.LockFacts.is_sealed: {"session.is_unbroken(self.namespace.seal)": "True"}},
+        {_cache.CachedLock.is_sealed: {"session.is_unbroken(self.namespace.seal)": "True"}},
     ),
     Mutant(
         "follows one who never had the lock",
@@ -303,7 +303,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "temporary: a lost opening is taken for a failed one",
-        {_first_contender.open_as_first: {"isinstance(failure, ConnectionLost | None)": "False"}},
+        {_first_contender.create_with_first_contender: {"isinstance(failure, ConnectionLost | None)": "False"}},
     ),
     Mutant(
         "shared epoch: a repair is ignored",
@@ -325,7 +325,7 @@ MUTANTS: Final = (
         "shared epoch: a recreated lock is opened",
         {
             _shared_epoch.opening: {"Delete(attempt.marker),": ""},
-            _first_contender.open_as_first: {'attempt.marker = ""': "yield from remove_marker(attempt)"},
+            _first_contender.create_with_first_contender: {'attempt.marker = ""': "yield from remove_marker(attempt)"},
         },
     ),
     Mutant(
@@ -352,11 +352,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "floor: placeholders are ignored",
-        {_floor.find_floor: {"yield from _cancel_opening(lock, children)": "()"}},
+        {_floor.find_floor: {"yield from _cancel_creation(lock, children)": "()"}},
     ),
     Mutant(
         "floor: an opening that was faster is ignored",
-        {_floor._cancel_opening: {"return _children(listing)": "return ()"}},
+        {_floor._cancel_creation: {"return _children(listing)": "return ()"}},
     ),
     Mutant(
         "floor: older counter paths are ignored",

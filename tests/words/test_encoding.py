@@ -11,7 +11,7 @@ from zkfence_receivers.words import check_name, decode_component, encode_compone
 
 texts = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=80)
 
-AWKWARD = [
+SPECIAL_NAMES = [
     "a/b",
     "a//b",
     ".",
@@ -42,7 +42,7 @@ def test_component_round_trip(name: str) -> None:
 
 
 def test_special_names_do_not_collide() -> None:
-    assert len({encode_component(name) for name in AWKWARD}) == len(AWKWARD)
+    assert len({encode_component(name) for name in SPECIAL_NAMES}) == len(SPECIAL_NAMES)
 
 
 @pytest.mark.parametrize("component", [".", "..", "a/b", "%2e", "%zz", "%41", "a b", "é", "%FF"])

@@ -219,7 +219,7 @@ class Client(KazooClient):
 
     def leave_server(self) -> None:
         """Drop the connection to an unresponsive server and fail over, if ``hosts`` has another server."""
-        if self._connection.has_choice:
+        if self._connection.has_multiple_servers:
             self._call(_CONNECTION_DROP, None)
 
     # --- shutdown ----------------------------------------------------------------------------------------------------

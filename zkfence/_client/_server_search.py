@@ -42,7 +42,7 @@ class SearchingConnection(ConnectionHandler):
 
     handler: Handler
     start_timeout = math.inf  # seconds that start() waits for the first connection
-    has_choice = False  # there is more than one address
+    has_multiple_servers = False  # there is more than one address
     pinned_ip = ""  # if set, connect to this IP address; TLS and Kerberos still use the host name
     _attempt_deadline = 0.0
     _last: ServerAddress | None = None
@@ -68,7 +68,7 @@ class SearchingConnection(ConnectionHandler):
         if self.client.randomize_hosts:
             random.shuffle(targets)
         targets.sort(key=lambda target: target == self._last)  # try the previous server last
-        self.has_choice = len(targets) > 1
+        self.has_multiple_servers = len(targets) > 1
         available = min(session_timeout_of(self.client, None).seconds, self.start_timeout)
         self._max_timeout = available / max(len(targets), 1)
         self._base_timeout = min(self._base_timeout, self._max_timeout)
@@ -118,7 +118,7 @@ class SearchingConnection(ConnectionHandler):
 
         The timeout grows with each server that times out, because several timeouts suggest overload rather than a hang.
         """
-        if not (self.has_choice and self.is_holding()):
+        if not (self.has_multiple_servers and self.is_holding()):
             return self._base_timeout
         share = session_timeout_of(self.client, None).seconds * _HOLDING_SHARE
         short = max(share, _HOLDING_MIN_TIMEOUT, self._handshake * _HANDSHAKE_FACTOR)

@@ -7,9 +7,9 @@ from typing import Protocol, cast
 
 from .._errors import ForeignNode
 from ._attempt import Attempt
-from ._cache import LockFacts
+from ._cache import CachedLock
 from ._epochs import find_epoch, find_existing, find_namespace, reserve_new
-from ._first_contender import open_as_first
+from ._first_contender import create_with_first_contender
 from ._layout import CEILING, contender_name, contenders_in, counter_path, load_lock_epoch, sequence_of
 from ._operations import (
     Backoff,
@@ -33,7 +33,7 @@ from ._operations import (
     send,
     unwrap,
 )
-from ._queue import Granted, Queue, StartOver, WouldBlock, grant, is_proved
+from ._queue import Granted, Queue, StartOver, WouldBlock, grant, is_session_confirmed
 from ._release import ensure_deleted, find_own_node, guid_of
 from ._shared_epoch import opening
 
@@ -116,19 +116,19 @@ class Acquisition:
             facts = session.cache.add_lock(attempt.lock_path, facts)
         else:  # the namespace may have been recreated, so bypass the cache and read the node again
             attempt.connection = None
-            facts = LockFacts((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
+            facts = CachedLock((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
         facts.prediction.record(number)
         must_read = self._reads_own and attempt.connection is None
-        if not must_read and self._is_first(facts, number, snapshot) and is_proved(session):
+        if not must_read and self._is_first(facts, number, snapshot) and is_session_confirmed(session):
             return grant(attempt, session, facts, number)
         return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(snapshot))
 
-    def _is_first(self, facts: LockFacts, number: int, counter: Node | None) -> bool:
+    def _is_first(self, facts: CachedLock, number: int, counter: Node | None) -> bool:
         """Return whether the lock was free. ``pzxid`` shows whether an only child is the attempt's node."""
         is_alone = counter is not None and counter.stat.numChildren == 1 and counter.stat.pzxid == self._attempt.czxid
         return facts.older_epochs_empty and (is_alone or number == 0)
 
-    def _create_node(self, facts: LockFacts) -> Steps[Node | None]:
+    def _create_node(self, facts: CachedLock) -> Steps[Node | None]:
         """Create the attempt's node and read the counter path in one batch. Watch the node if its name is predictable.
 
         Return the counter path's node if it was read. If ``attempt.path`` stays empty, the counter path does not exist.
@@ -171,10 +171,12 @@ class Acquisition:
                 self._record_watch(replies.results[-1], connection)
             return cast(Node, unwrap(snapshot))
 
-    def _open(self, facts: LockFacts) -> Steps[None]:
+    def _open(self, facts: CachedLock) -> Steps[None]:
         """Create the counter path and first contender of a reserved lock. Raises `StartOver` after losing a race."""
         try:
-            yield from open_as_first(self._attempt, self._session, facts.epoch, opening(self._attempt, facts))
+            yield from create_with_first_contender(
+                self._attempt, self._session, facts.epoch, opening(self._attempt, facts)
+            )
         except (BadVersion, NoNode, NodeExists, ConnectionLost):
             raise StartOver from None
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Protocol
 
-from ._cache import LockFacts
+from ._cache import CachedLock
 from ._kinds import EXCLUSIVE, Kind
 from ._layout import DIGITS, Layout, counter_path
 from ._operations import Created, SessionView
@@ -43,7 +43,7 @@ class Attempt:
     session_id: int = 0
     connection: int | None = None  # the connection on which the node is watched
     lost_creates: bool = False  # a create without a response may still be applied, producing a second node
-    facts: LockFacts | None = None  # the cached lock state at the time of the grant
+    facts: CachedLock | None = None  # the cached lock state at the time of the grant
     marker: str = ""  # the path of a marker node that may exist; see `_shared_epoch`
     watermark: int | None = None  # written on release: all contenders up to this number have left
     quota: NodeQuota | None = None

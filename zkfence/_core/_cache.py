@@ -52,7 +52,7 @@ class Prediction:
 
 
 @dataclass(slots=True)
-class LockFacts:
+class CachedLock:
     """The cached state of one counter path. Check `is_sealed` after creating a node, before relying on it."""
 
     namespace: Namespace
@@ -71,7 +71,7 @@ class Cache:
     def __init__(self, session: SealChecker) -> None:
         self._session = session
         self._namespaces: dict[str, Namespace] = {}
-        self._locks: OrderedDict[str, LockFacts] = OrderedDict()
+        self._locks: OrderedDict[str, CachedLock] = OrderedDict()
 
     def namespace(self, path: str) -> Namespace | None:
         known = self._namespaces.get(path)
@@ -83,7 +83,7 @@ class Cache:
         namespace = self._namespaces[path] = self.namespace(path) or namespace
         return namespace
 
-    def lock(self, path: str) -> LockFacts | None:
+    def lock(self, path: str) -> CachedLock | None:
         try:
             self._locks.move_to_end(path)
             facts = self._locks[path]
@@ -91,7 +91,7 @@ class Cache:
             return None
         return facts if facts.is_sealed(self._session) else None
 
-    def add_lock(self, path: str, facts: LockFacts) -> LockFacts:
+    def add_lock(self, path: str, facts: CachedLock) -> CachedLock:
         """Cache the lock, unless a concurrent acquisition already did. Return the cached entry."""
         known = self.lock(path)
         if known is not None and known.namespace is facts.namespace and known.epoch == facts.epoch:

@@ -9,8 +9,8 @@ from typing import Any, Final
 from .._errors import EpochExhausted, LockError, MissingChroot, NamespaceDamaged
 from .._logging import get_logger
 from ._attempt import Attempt
-from ._cache import LockFacts, Namespace, Prediction
-from ._first_contender import open_as_first
+from ._cache import CachedLock, Namespace, Prediction
+from ._first_contender import create_with_first_contender
 from ._layout import EPOCHS, PLACEHOLDER, Layout, counter_path, dump, load_epoch, load_lock_epoch, load_namespace_id
 from ._operations import (
     Backoff,
@@ -63,12 +63,12 @@ def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], 
     return known
 
 
-def facts_of(namespace: Namespace, lock: str, node: Node) -> LockFacts:
+def facts_of(namespace: Namespace, lock: str, node: Node) -> CachedLock:
     """Build a cache entry from the lock's node. With only one child, the lock has no older counter paths."""
-    return LockFacts(namespace, load_lock_epoch(lock, node.data), older_epochs_empty=node.stat.numChildren == 1)
+    return CachedLock(namespace, load_lock_epoch(lock, node.data), older_epochs_empty=node.stat.numChildren == 1)
 
 
-def find_existing(attempt: Attempt, session: SessionView) -> Steps[LockFacts | None]:
+def find_existing(attempt: Attempt, session: SessionView) -> Steps[CachedLock | None]:
     """Look up a lock that probably exists with a single read. Return ``None`` to fall back to `find_epoch`."""
     namespace = session.cache.namespace(attempt.layout.namespace)
     if namespace is not None and namespace.issued:
@@ -78,7 +78,7 @@ def find_existing(attempt: Attempt, session: SessionView) -> Steps[LockFacts | N
     return None
 
 
-def reserve_new(attempt: Attempt, session: SessionView) -> Steps[LockFacts | None]:
+def reserve_new(attempt: Attempt, session: SessionView) -> Steps[CachedLock | None]:
     """Reserve a temporary lock without a lookup if the previous lock was also new. Return ``None`` to fall back."""
     namespace = session.cache.namespace(attempt.layout.namespace)
     if namespace is None or namespace.issued or not attempt.temporary:
@@ -93,7 +93,7 @@ def find_epoch(
     *,
     closed: int | None = None,
     missing: bool = False,
-) -> Steps[LockFacts]:
+) -> Steps[CachedLock]:
     """Return the lock's current epoch, creating the namespace and the lock if necessary. Raises `SessionLost`.
 
     ``closed`` is an epoch whose counter path has reached the ceiling or, if ``missing`` is true, did not exist. If that
@@ -118,7 +118,7 @@ class _EpochLookup:
         self._tries = 0
         self._occupied = 0  # an epoch to skip, because a foreign node occupies its counter path
 
-    def run(self, fresh_id: Callable[[], str]) -> Steps[LockFacts]:
+    def run(self, fresh_id: Callable[[], str]) -> Steps[CachedLock]:
         facts = None
         while facts is None:
             namespace = yield from find_namespace(self._layout, self._session, fresh_id)
@@ -155,7 +155,7 @@ class _EpochLookup:
 
     def _use_or_roll(
         self, namespace: Namespace, epoch_node: Node, issued: int, lock_node: Node, closed: int | None
-    ) -> Steps[LockFacts | None]:
+    ) -> Steps[CachedLock | None]:
         """Return the state of an existing lock. If its epoch equals ``closed``, roll the lock first."""
         facts = facts_of(namespace, self._lock, lock_node)
         if facts.epoch > issued and lock_node.data != PLACEHOLDER:
@@ -165,7 +165,7 @@ class _EpochLookup:
             return None
         return facts if facts.epoch != closed else (yield from self._roll(namespace, epoch_node, issued, lock_node))
 
-    def _roll(self, namespace: Namespace, epoch_node: Node, issued: int, lock_node: Node) -> Steps[LockFacts | None]:
+    def _roll(self, namespace: Namespace, epoch_node: Node, issued: int, lock_node: Node) -> Steps[CachedLock | None]:
         """Move the lock to a new epoch, deleting the attempt's node in the same transaction."""
         epoch = self._next_epoch(issued)
         deletion = [Delete(self._attempt.path)] if self._attempt.path else []
@@ -178,9 +178,9 @@ class _EpochLookup:
                 self._occupied = epoch  # the version of /epoch matched, so this epoch was never issued
             yield from self._back_off()
             return None
-        return LockFacts(namespace, epoch, prediction=Prediction.for_new_lock())
+        return CachedLock(namespace, epoch, prediction=Prediction.for_new_lock())
 
-    def _create_lock(self, namespace: Namespace, epoch_node: Node, issued: int) -> Steps[LockFacts | None]:
+    def _create_lock(self, namespace: Namespace, epoch_node: Node, issued: int) -> Steps[CachedLock | None]:
         """Create the lock in a new epoch. After losing the race for ``/epoch``, switch to a shared epoch if allowed."""
         guards, version = [], epoch_node.stat.version
         if self._session.epoch_versions.get(self._layout.epoch, 0) > version:
@@ -201,7 +201,7 @@ class _EpochLookup:
                     return None
             yield from self._back_off()
             return None
-        return LockFacts(namespace, epoch, older_epochs_empty=True, prediction=Prediction.for_new_lock())
+        return CachedLock(namespace, epoch, older_epochs_empty=True, prediction=Prediction.for_new_lock())
 
     def _next_epoch(self, issued: int) -> int:
         epoch = max(issued, self._occupied) + 1
@@ -225,7 +225,7 @@ class _EpochLookup:
             # The server never removes a container that has had no child, so create the first contender with it. That is
             # not possible while the attempt has a node to delete, because an attempt tracks only one node.
             if attempt.temporary and not attempt.path:
-                yield from open_as_first(attempt, self._session, epoch, changes)
+                yield from create_with_first_contender(attempt, self._session, epoch, changes)
                 return
             yield from send_one(Multi((*changes, Create(counter_path(self._lock, epoch), container=attempt.temporary))))
         except _CONFLICTS:

@@ -27,7 +27,7 @@ from ._operations import (
 from ._release import find_own_node, guid_of, remove_marker
 
 
-def open_as_first(
+def create_with_first_contender(
     attempt: Attempt, session: SessionView, epoch: int, changes: Sequence[Create | Delete | SetData | Check]
 ) -> Steps[None]:
     """Create the counter path and the attempt's node in one transaction with ``changes``, which set the epoch.

@@ -70,7 +70,7 @@ def find_floor(
             for lock, listing in zip(locks, listings, strict=True):
                 children = _children(listing)
                 if children and not epochs_in(children) and not estimate:
-                    children = yield from _cancel_opening(lock, children)
+                    children = yield from _cancel_creation(lock, children)
                 for epoch in epochs_in(children):
                     if epoch < floor.epoch:
                         floor = floor._replace(epoch=epoch, lock=lock)
@@ -101,7 +101,7 @@ def _names(layout: Layout, prefix: str) -> Steps[Sequence[str]]:
     return [name for name in unwrap(listing).names if name.startswith(start)]
 
 
-def _cancel_opening(lock: str, children: Sequence[str]) -> Steps[Sequence[str]]:
+def _cancel_creation(lock: str, children: Sequence[str]) -> Steps[Sequence[str]]:
     """Delete a placeholder's marker, so that its client cannot finish creating the lock in an old shared epoch.
 
     Return a new listing of the lock's children, because that client may have finished first.

@@ -27,7 +27,7 @@ WAIT (`_wait_for`) sleeps until a watched node or the connection changes. It the
 have timed out while others remain ahead. The exception is a *handoff*, which goes to CONFIRM and saves a round trip:
 the events show that the last blocker has left and that the contender's node outlived it (`_is_handed_over`).
 
-CONFIRM (`_prove`) requires a recent quorum write, because a server that is partitioned from its leader still serves
+CONFIRM (`_confirm_lease`) requires a recent quorum write, because a server that has lost its leader still serves
 reads. Every state raises `StartOver` if the contender's node is missing, and `SessionLost` if the session has expired.
 
 A `Node` has no names, so an exclusive contender in a long queue infers its `Predecessor`, which has its own states::
@@ -50,7 +50,7 @@ from zkfence_receivers.words import Token
 
 from .._errors import ForeignNode, MixedKinds, WouldDeadlock
 from ._attempt import Attempt
-from ._cache import LockFacts
+from ._cache import CachedLock
 from ._layout import allows_handoff, contender_name, counter_path, epochs_in, load_watermark, sequence_of
 from ._operations import (
     Backoff,
@@ -136,7 +136,7 @@ class Watched(NamedTuple):
 
 class Queue:
     def __init__(
-        self, attempt: Attempt, session: SessionView, facts: LockFacts, number: int, *, wait: bool, ceiling: int
+        self, attempt: Attempt, session: SessionView, facts: CachedLock, number: int, *, wait: bool, ceiling: int
     ) -> None:
         self._attempt = attempt
         self._session = session
@@ -250,7 +250,7 @@ class Queue:
         holders = _last(ahead, self._ceiling, frozenset())[:capacity]
         nodes = yield from read_many([Get(path) for path in holders])
         if sum(isinstance(node, Node) and guid_of(node.data) in attempt.runners for node in nodes) == capacity:
-            token = Token.of(self._facts.epoch, sequence_of(holders[0])).dotted
+            token = Token.of(int(holders[0].split("/")[-2]), sequence_of(holders[0])).dotted  # its epoch may be older
             advice = "an enclosing `zkfence run` holds this lock, so do not acquire it again in the command"
             raise WouldDeadlock(attempt.lock_name, f"token {token}", advice)
 
@@ -355,16 +355,16 @@ class Queue:
     # --- CONFIRM ----------------------------------------------------------------------------------------------------
 
     def _grant(self) -> Steps[Granted]:
-        yield from self._prove()
+        yield from self._confirm_lease()
         granted = grant(self._attempt, self._session, self._facts, self._number)
         if self._attempt.kind.is_exclusive and self._length > _SHORT_QUEUE:
             self._attempt.watermark = self._number
         return granted
 
-    def _prove(self) -> Steps[None]:
+    def _confirm_lease(self) -> Steps[None]:
         """Send quorum writes until the session's lease is long enough for a grant."""
         tries = 0
-        while not is_proved(self._session):
+        while not is_session_confirmed(self._session):
             if tries:  # after a process pause, the lease is extended only by a second write, half a tick later
                 yield Backoff(tries)
             tries += 1
@@ -376,15 +376,15 @@ class Queue:
                 unwrap(result)
 
 
-def grant(attempt: Attempt, session: SessionView, facts: LockFacts, number: int) -> Granted:
-    """Build the grant. Call this only if no contender blocks and `is_proved` returns true. Raises `SessionLost`."""
+def grant(attempt: Attempt, session: SessionView, facts: CachedLock, number: int) -> Granted:
+    """Build the grant. Requires that no contender blocks and the session is confirmed. Raises `SessionLost`."""
     if attempt.session_id != session.session_id:
         raise SessionLost  # a lagging server may still show the expired session's node
     attempt.facts = facts
     return Granted(Token.of(facts.epoch, number), attempt, facts.namespace.id)
 
 
-def is_proved(session: SessionView) -> bool:
+def is_session_confirmed(session: SessionView) -> bool:
     """Return whether enough of the session's lease remains to grant a lock."""
     return session.remaining() >= session.session_timeout / _MIN_LEASE_DIVISOR
 

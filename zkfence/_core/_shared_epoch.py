@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ._attempt import Attempt
-from ._cache import LockFacts, Namespace, SharedEpoch
+from ._cache import CachedLock, Namespace, SharedEpoch
 from ._layout import EPOCHS, PLACEHOLDER, Layout, dump, load_epoch, marker_path, may_be_slot
 from ._operations import (
     Check,
@@ -66,7 +66,7 @@ def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedE
     return SharedEpoch(epoch, deletions(locks)) if is_issued else None
 
 
-def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -> Steps[LockFacts | None]:
+def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -> Steps[CachedLock | None]:
     """Create the lock as a placeholder with a marker, and select its epoch. Return ``None`` to use a normal lookup."""
     layout, shared = attempt.layout, namespace.shared
     if shared is None or not may_share(attempt):
@@ -91,14 +91,14 @@ def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -
             shared = yield from _issue(layout, locks, node)
             namespace.shared = shared if is_contended else None
         if shared is not None and session.is_unbroken(namespace.seal):
-            return LockFacts(namespace, shared.epoch, older_epochs_empty=True)
+            return CachedLock(namespace, shared.epoch, older_epochs_empty=True)
     namespace.shared = None
     yield from remove_marker(attempt)
     return None
 
 
-def opening(attempt: Attempt, facts: LockFacts) -> tuple[Check, Delete, SetData]:
-    """Return the operations that turn the placeholder from `reserve_name` into a lock, for `open_as_first`."""
+def opening(attempt: Attempt, facts: CachedLock) -> tuple[Check, Delete, SetData]:
+    """Return the operations that turn the placeholder from `reserve_name` into a lock, for the first contender."""
     return (
         Check(attempt.layout.namespace, facts.namespace.version),
         Delete(attempt.marker),

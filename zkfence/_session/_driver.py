@@ -108,7 +108,7 @@ def extend_lease(session: Session, session_id: int | None, batch: Batch, replies
     for operation, result in zip(batch.operations, replies.results, strict=True):
         if isinstance(operation, _WRITES) and is_from_leader(result):
             if session.session_id == session_id:
-                session.proved(replies.sent_at)
+                session.record_write(replies.sent_at)
             return
 
 

@@ -49,9 +49,9 @@ class HeartbeatSession(Protocol):
     @property
     def in_use(self) -> bool: ...
     def now(self) -> float: ...
-    def proved(self, sent_at: float) -> None: ...
-    def touched(self, sent_at: float) -> None: ...
-    def beat_due_at(self) -> float: ...
+    def record_write(self, sent_at: float) -> None: ...
+    def record_renewal(self, sent_at: float) -> None: ...
+    def heartbeat_due_at(self) -> float: ...
     def until_warning(self) -> float: ...
     def warn_of_outage(self) -> None: ...
 
@@ -138,10 +138,10 @@ class Heartbeat:
                         return
             if now >= self._due_at():
                 if not self._try_idle():
-                    self._send(_BEAT, session.proved, now)
+                    self._send(_BEAT, session.record_write, now)
                 elif session.needs_reads:
                     self._not_before = now + session.session_timeout * BEAT_SHARE
-                    self._send(_READ, session.touched, now)
+                    self._send(_READ, session.record_renewal, now)
             self._fail_over()
             self._check_lease()
             session.warn_of_outage()
@@ -161,7 +161,7 @@ class Heartbeat:
         return session.closed or (unused > session.session_timeout and not session.needs_reads)
 
     def _due_at(self) -> float:
-        return max(self._session.beat_due_at(), self._not_before)
+        return max(self._session.heartbeat_due_at(), self._not_before)
 
     def _send(self, request: tuple[Multi | Exists], report: Callable[[float], None], now: float) -> None:
         """Send a heartbeat or a read, unless the last one is still in flight. Does not wait for the response."""

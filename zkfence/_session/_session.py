@@ -35,8 +35,8 @@ from ._node_quota import ContenderKey, NodeQuota
 from ._watches import Subscriber, WatchDispatcher
 
 _log: Final = get_logger()
-_MAX_TOUCH_AGE_SHARE: Final = 0.65  # fraction of the session timeout; an older renewal leaves too short a lease
-_PROOF_TIME: Final = 1.0  # seconds allowed for a backoff and one write
+_MAX_RENEWAL_AGE_SHARE: Final = 0.65  # fraction of the session timeout; an older renewal leaves too short a lease
+_CONFIRM_TIME: Final = 1.0  # seconds allowed for a backoff and one write
 
 E = TypeVar("E", bound=NotConnected)
 
@@ -77,7 +77,9 @@ class Session:
         self._heartbeat = Heartbeat(self)
         now = self.now()
         self._disconnected_at = now if self.closed else float("-inf")  # the next handshake starts after this
-        self._sees_responses = isinstance(client, Client) and client._observe(self.touched, lambda: self.held_locks.any)
+        self._sees_responses = isinstance(client, Client) and client._observe(
+            self.record_renewal, lambda: self.held_locks.any
+        )
         self.needs_reads = False
         self.earliest_timeout = float("-inf")  # no acquisition times out before this time
         # If the client is already connected, its handshake time is unknown, but is after its connection thread started.
@@ -152,14 +154,14 @@ class Session:
     def _update_timeout(self) -> None:
         self.session_timeout, self._timeout_is_verified = session_timeout_of(self.client, self._declared_timeout)
 
-    def proved(self, sent_at: float) -> None:
+    def record_write(self, sent_at: float) -> None:
         """Record that a quorum write of the current session, sent at ``sent_at``, was just acknowledged."""
         self.last_write_at = self.now()
-        self._lease.proved(sent_at, self.last_write_at, self.session_timeout)
+        self._lease.record_write(sent_at, self.last_write_at, self.session_timeout)
 
-    def touched(self, sent_at: float) -> None:
+    def record_renewal(self, sent_at: float) -> None:
         """Record that a request of the current session, sent at ``sent_at``, just got a response."""
-        self._lease.touched(sent_at, self.now(), self.session_timeout)
+        self._lease.record_renewal(sent_at, self.now(), self.session_timeout)
 
     def expect_locks(self) -> None:
         """Prepare for the client's first lock. If its pings cannot be observed, send cheap periodic reads instead.
@@ -171,9 +173,9 @@ class Session:
             return
         self.needs_reads = True
         if not self.closed:
-            provable_at = self.now() + warm_up(self.session_timeout)
-            if provable_at - self._started_at > self.session_timeout * _MAX_TOUCH_AGE_SHARE:
-                self.earliest_timeout = provable_at + _PROOF_TIME
+            confirmable_at = self.now() + warm_up(self.session_timeout)
+            if confirmable_at - self._started_at > self.session_timeout * _MAX_RENEWAL_AGE_SHARE:
+                self.earliest_timeout = confirmable_at + _CONFIRM_TIME
             self._start_reads()
 
     def _start_reads(self) -> None:
@@ -194,8 +196,8 @@ class Session:
         """Return the seconds until holders must be notified that the lease is expiring."""
         return self._lease.warns_at(self.session_timeout) - self.now()
 
-    def beat_due_at(self) -> float:
-        return self._lease.beat_due_at(self.session_timeout)
+    def heartbeat_due_at(self) -> float:
+        return self._lease.heartbeat_due_at(self.session_timeout)
 
     @property
     def closed(self) -> bool:

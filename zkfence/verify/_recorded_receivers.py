@@ -115,7 +115,7 @@ def _record_errors(invocation: Invocation) -> Iterator[None]:
         invocation.ok()
         raise
     except Refused as error:
-        found = {"mark": error.mark and error.mark.token, "floor": _floor_behind(error)}
+        found = {"mark": error.mark and error.mark.token, "floor": _floor_for_rejection(error)}
         invocation.fail(type(error).__name__, **{name: str(token) for name, token in found.items() if token})
         raise
     except (OutcomeUnknown, TransactionEnded) as error:
@@ -129,7 +129,7 @@ def _record_errors(invocation: Invocation) -> Iterator[None]:
         raise
 
 
-def _floor_behind(error: Refused) -> int | None:
+def _floor_for_rejection(error: Refused) -> int | None:
     """Return the floor that may explain a rejection. If a mark was created under a floor, ``written`` is floor - 1."""
     if error.mark is None:
         return error.floor if isinstance(error, StaleToken) else None

@@ -298,7 +298,7 @@ def check_appends(resource: str, operations: Sequence[Operation]) -> Iterator[Vi
     if not appends or not certain:
         return
     last = _last_state(certain)
-    links = _links_to(last, appends)
+    links = _append_chain(last, appends)
     states = {last, *(link.value for link in links), *(link.base for link in links[:1])}
     missing = [each for each in certain if each.value not in states]
     lost = [each for each in missing if each.added is not None]
@@ -333,7 +333,7 @@ def _size(value: str) -> int:
     return int(value.partition(":")[0]) if ":" in value else 0
 
 
-def _links_to(state: str, appends: Sequence[Operation]) -> list[Operation]:
+def _append_chain(state: str, appends: Sequence[Operation]) -> list[Operation]:
     """Return the chain of appends that produced ``state``, oldest first."""
     made_by = {each.value: each for each in reversed(appends) if each.value != each.base}
     links = []

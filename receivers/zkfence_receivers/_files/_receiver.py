@@ -177,7 +177,7 @@ class FileReceiver(VersionedReceiver):
             return (versions_path(files._root, resource) / files.version, token) if files.version else None
         if not isinstance(files, ResourceFiles):
             raise OtherForm(resource, f"{resource!r} is a folder, which has no snapshots; use claim_folder()")
-        self._judge(files, grantless_read(resource, files.mark))
+        self._admit_request(files, grantless_read(resource, files.mark))
         source = files.committed()
         if source is None:
             return None
@@ -207,7 +207,7 @@ class FileReceiver(VersionedReceiver):
             with self._locks.hold(FileNames.of(resource).lock, resource) as lock:
                 files = current_state(lock, self._files, self._root, resource)
                 existed = files.data is not DataStatus.ABSENT
-                decision = self._judge(files, request)
+                decision = self._admit_request(files, request)
                 mark = decision.mark
                 if decision.verdict is Verdict.DUPLICATE:
                     assert mark is not None
@@ -223,7 +223,7 @@ class FileReceiver(VersionedReceiver):
         except FAILURES as error:
             raise translate(resource, error) from error
 
-    def _judge(self, files: ResourceFiles, request: Request) -> Decision:
+    def _admit_request(self, files: ResourceFiles, request: Request) -> Decision:
         existed = files.data is not DataStatus.ABSENT
         if files.mark is None and not existed:
             files._root.check_unencoded(request.resource)
@@ -255,7 +255,7 @@ class FileReceiver(VersionedReceiver):
         resource, names = request.resource, FileNames.of(request.resource)
         with translated(resource), self._locks.hold(names.lock, resource) as lock:
             files = current_state(lock, self._files, self._root, resource)
-            self._judge(files, request)
+            self._admit_request(files, request)
             path = Path(self._root.data.path, names.data)
             return None if files.data is DataStatus.ABSENT else open_version(resource, path)
 

@@ -15,6 +15,6 @@ accepted change produces a new ETag.
 - ``_objects`` is the storage interface that ``_boto3`` and ``_obstore`` implement. ``_errors`` translates their errors,
   and ``_backoff`` schedules retries.
 - ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
-- ``_multipart`` uploads in parts, ``_reader`` reads with range requests, and ``_threads`` runs requests concurrently.
+- ``_s3_multipart`` uploads in parts, ``_reader`` reads byte ranges, and ``_threads`` runs requests concurrently.
 - ``_probe`` tests conditional writes, and ``_lifecycle`` checks S3 lifecycle rules.
 """

@@ -23,8 +23,8 @@ from .._versions._manifest import Entry
 from ._backoff import Backoff
 from ._errors import CallFailed, FailureKind, kind_of
 from ._lifecycle import ARCHIVE_CLASSES
-from ._multipart import MultipartUpload
 from ._objects import ObjectContent, Objects
+from ._s3_multipart import MultipartUpload
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client

@@ -129,12 +129,12 @@ class Keys:
 
     ``plain`` is the key at which an application without zkfence would store the data.
     ``unencoded`` is the same key without percent-encoding.
-    ``namesake`` is the pointer key of any other resource whose plain key equals ``unencoded``.
+    ``unencoded_pointer`` is the pointer key of any other resource whose plain key equals ``unencoded``.
     """
 
     plain: str
     unencoded: str
-    namesake: str
+    unencoded_pointer: str
     pointer: str
     bodies: str
     resets: str
@@ -160,7 +160,7 @@ class Keys:
         return cls(
             plain=f"{prefix}/{component}",
             unencoded=f"{prefix}/{resource}",
-            namesake=f"{prefix}/.zkfence/{resource}/pointer.json",
+            unencoded_pointer=f"{prefix}/.zkfence/{resource}/pointer.json",
             pointer=f"{base}pointer.json",
             bodies=f"{base}body/",
             resets=f"{base}reset/",

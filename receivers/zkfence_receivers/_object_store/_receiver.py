@@ -212,7 +212,7 @@ class BucketReceiver(VersionedReceiver):
 
 def _body_to_read(stored: StoredResource, request: Request) -> Body | None:
     state = stored.state()
-    state.check_form(request.resource, is_dataset=False)
+    state.check_resource_type(request.resource, is_dataset=False)
     request.judge(state.mark, data_present=state.present)
     return state.body
 

@@ -57,7 +57,7 @@ class StoredResource:
     def _check_unencoded(self) -> None:
         """Raise `StoreFailed` if existing data is stored under the unencoded name, where it would be overlooked."""
         objects, unencoded = self._objects, self._keys.unencoded
-        if unencoded != self._keys.plain and objects.has(unencoded) and not objects.has(self._keys.namesake):
+        if unencoded != self._keys.plain and objects.has(unencoded) and not objects.has(self._keys.unencoded_pointer):
             raise StoreFailed(
                 self.resource,
                 f"{self.resource!r}: the object {unencoded!r} exists, but the receiver expects the encoded key "
@@ -201,7 +201,7 @@ class PointerState:
     def present(self) -> bool:
         return self.plain or self.body is not None
 
-    def check_form(self, resource: str, *, is_dataset: bool) -> None:
+    def check_resource_type(self, resource: str, *, is_dataset: bool) -> None:
         if self.pointer is not None and self.pointer.is_dataset != is_dataset:
             form = "not a dataset; use claim()" if is_dataset else "a dataset; use claim_dataset()"
             raise ReceiverError(resource, f"{resource!r} is {form}")
@@ -234,7 +234,7 @@ class Change:
     def _attempt(self) -> Reply | None:
         """Make one attempt. Returns ``None`` if the request must be checked again against a new state."""
         request, state = self._request, self._stored.state()
-        state.check_form(request.resource, is_dataset=self._is_dataset)
+        state.check_resource_type(request.resource, is_dataset=self._is_dataset)
         decision = request.judge(state.mark, data_present=state.present)
         mark = decision.mark
         assert mark is not None  # only a read can leave a resource without a mark

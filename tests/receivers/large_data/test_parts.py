@@ -11,7 +11,7 @@ import pytest
 from obstore.store import MemoryStore
 
 from zkfence_receivers import StoreFailed
-from zkfence_receivers._object_store import _multipart, _staged
+from zkfence_receivers._object_store import _s3_multipart, _staged
 from zkfence_receivers.conformance import Grant
 
 from .tools.backends import S3, Obstore
@@ -27,8 +27,8 @@ def _scale(monkeypatch):
         return future
 
     monkeypatch.setattr(_staged, "PART", _staged.PART // 2**20)
-    monkeypatch.setattr(_multipart, "_LARGEST_PART", 5 * GIB)
-    monkeypatch.setattr(_multipart, "in_thread", immediately)
+    monkeypatch.setattr(_s3_multipart, "_LARGEST_PART", 5 * GIB)
+    monkeypatch.setattr(_s3_multipart, "in_thread", immediately)
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from .._stores import AddressError, StoreReport, store_at
 from .._zookeeper import with_config
 from ._finding import Finding, Status, in_thread
 from ._servers import check_quorum, check_servers
-from ._worker import check_as_worker
+from ._session_and_namespace import check_as_worker
 
 _STYLES: Final = {Status.OK: "green", Status.UNKNOWN: "dim", Status.WARNING: "yellow", Status.WRONG: "bold red"}
 _MAX_TIMEOUT: Final = 86_400.0  # seconds
