@@ -1,4 +1,4 @@
-"""Sphinx's settings: `make docs` makes a site of the Markdown pages, where they lie, and of the docstrings."""
+"""Sphinx configuration. `make docs` builds a site from the Markdown pages and the docstrings."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ autodoc_default_options = {
     "members": True,
     "undoc-members": True,
     "show-inheritance": True,
-    # Those of private bases are shown, those of these are not.
+    # Show inherited members, except those of these classes.
     "inherited-members": "BaseException, Handle, KazooClient, Receiver, ReceiverError, int, object, str, tuple",
 }
 autodoc_member_order = "bysource"
@@ -63,7 +63,7 @@ NAVIGATION = {
 
 
 def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
-    """The README, which is the site's first page, stays free of it."""
+    """Append the navigation to the first page at build time, so that the README contains no Sphinx markup."""
     if page == root_doc:
         for caption, pages in NAVIGATION.items():
             lines = [
@@ -79,7 +79,7 @@ def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
 
 
 def leave_unlinked(_app: Sphinx, _env: BuildEnvironment, node: Element, content: Element) -> Element | None:
-    """A reference to the standard library or to an installed package leads nowhere on this site, and is right."""
+    """Render references to the standard library and installed packages as plain text, without a warning."""
     return content if locate(node["reftarget"]) else None
 
 

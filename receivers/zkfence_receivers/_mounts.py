@@ -31,7 +31,7 @@ class Mount(NamedTuple):
 
 
 class Hazard(NamedTuple):
-    """A risk in a file system. ``on_open`` is how a writable receiver reacts. The health check fails on any hazard."""
+    """An unsafe file system property, which fails the health check. ``on_open`` is a writable receiver's reaction."""
 
     reason: str
     on_open: Literal["reject", "warn", "accept"]

@@ -68,7 +68,7 @@ def test_missing_server_fails_or_skips_with_install_hint(tmp_path: Path) -> None
     assert "3 errors" in failed
     assert all(advice in failed for advice in ADVICE)
     assert "Traceback" not in failed
-    skipped = run_pytest(tmp_path, USES_EACH, **nothing, ZKFENCE_SKIP_MISSING="1").stdout
+    skipped = run_pytest(tmp_path, USES_EACH, **nothing, ZKFENCE_SKIP_MISSING="true").stdout
     assert "3 skipped" in skipped
     assert all(advice in skipped for advice in ADVICE)
 

@@ -67,7 +67,7 @@ def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedE
 
 
 def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -> Steps[CachedLock | None]:
-    """Create the lock as a placeholder with a marker, and select its epoch. Return ``None`` to use a normal lookup."""
+    """Reserve the name with a placeholder node and select its epoch. Return ``None`` to fall back to `find_epoch`."""
     layout, shared = attempt.layout, namespace.shared
     if shared is None or not may_share(attempt):
         return None

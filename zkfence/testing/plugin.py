@@ -163,7 +163,7 @@ Server = TypeVar(
 
 def _run_server(server: Server) -> Iterator[Server]:
     """Run ``server`` for a fixture. If it is not installed, fail or skip the test with installation instructions."""
-    from zkfence_receivers._shared._settings_text import variable
+    from zkfence_receivers._shared._settings_text import boolean, variable
 
     from . import ServerNotFound
 
@@ -173,7 +173,7 @@ def _run_server(server: Server) -> Iterator[Server]:
     except ServerNotFound as error:
         missing = str(error)
     if missing is not None:
-        if variable(SKIP_VARIABLE) == "1":
+        if boolean(variable(SKIP_VARIABLE), SKIP_VARIABLE):
             pytest.skip(missing)
         pytest.fail(missing, pytrace=False)
     with contextlib.closing(server):

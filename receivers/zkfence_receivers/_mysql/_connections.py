@@ -111,7 +111,7 @@ class MySQLSession:
         raise known from error
 
     def is_alive(self) -> bool:
-        """Return whether the connection is open and has no pending input, which usually means a disconnect."""
+        """Return whether the connection is open and idle. Pending input usually means that the server disconnected."""
         sock: Any = getattr(self._connection, "_sock", self._connection)  # mysqlclient's connection has fileno()
         if sock is None:
             return False

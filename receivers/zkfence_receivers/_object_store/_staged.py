@@ -1,4 +1,4 @@
-"""Uncommitted streams and datasets of an object store. A stream's body is its data, and a dataset's is its manifest."""
+"""Uncommitted streams and datasets. The body object holds a stream's data or a dataset's manifest."""
 
 from __future__ import annotations
 

@@ -418,7 +418,7 @@ local function judge_in_full(action, keys, argv, unencoded)
     return nil, {verdict, mark and mark.text}
   end
   if unencoded then
-    redis.call('PERSIST', keys[1]) -- lets a script continue at maxmemory, as in a claim
+    redis.call('PERSIST', keys[1]) -- after its first write, a script may exceed maxmemory
     redis.call('SET', keys[1], mark.text)
     redis.call('DEL', unencoded)
   end
