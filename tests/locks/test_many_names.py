@@ -55,8 +55,8 @@ def test_check_warns_about_many_names_without_listing_them(connect, zkfence_name
     for number in range(5):
         use(worker, zkfence_namespace, f"order-{number}", acl=ACL)
     worker.set_acls(f"{zkfence_namespace}/locks/order-4/5", [*ACL, make_digest_acl("guest", "pw", read=True)])
-    monkeypatch.setattr(_access, "_MAX_NODES", 4, raising=False)
-    monkeypatch.setattr(_session_and_namespace, "_MANY_NAMES", 5, raising=False)
+    monkeypatch.setattr(_access, "_MAX_NODES", 4)
+    monkeypatch.setattr(_session_and_namespace, "_MANY_NAMES", 5)
     sent = []
     before_batch.append(sent.extend)
 

@@ -51,7 +51,7 @@ def test_throttled_requests_are_retried(
 
 
 class NoTransactions(BusyLink):
-    def _refuses(self, opcode: int, body: bytes) -> bool:
+    def _should_throttle(self, opcode: int, body: bytes) -> bool:
         return opcode == MULTI
 
 

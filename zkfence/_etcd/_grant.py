@@ -98,7 +98,7 @@ class EtcdGrant(BlockingGrant):
         lock_name: str,
         stamp: Stamp,
         lease: EtcdLease,
-        events: LockEvents,
+        story: LockEvents,  # argument names of public classes cannot change
         *,
         raises_if_lost: bool = False,
     ) -> None:
@@ -107,7 +107,7 @@ class EtcdGrant(BlockingGrant):
         self._client = client
         self._stamp = stamp
         self._lease = lease
-        self._events = events
+        self._events = story
         self._stamps: dict[str, Stamps] = {}
         self._state_lock = threading.RLock()  # reentrant, since a signal handler may call release() or close()
         self._lost = threading.Event()

@@ -40,9 +40,9 @@ class LeadershipBase:
 
 
 class TermBase(Generic[G]):
-    def __init__(self, grant: G, should_stop: Callable[[], bool]) -> None:
+    def __init__(self, grant: G, is_told: Callable[[], bool]) -> None:  # the name is part of the public signature
         self.grant: Final = grant
-        self._should_stop = should_stop
+        self._should_stop = is_told
         grace = grant._holding.session.session_timeout * _GRACE_SHARE
         self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling and an early loss warning
         self._is_ended = False

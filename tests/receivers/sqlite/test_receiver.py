@@ -454,7 +454,7 @@ def test_deleted_file_is_detected_with_cached_directory_state(path: Path, suffix
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
         [connection] = store._connections._idle
-        eventually(lambda: handle.read() is None and connection.folder, "the folder is known")
+        eventually(lambda: handle.read() is None and connection.directory, "the directory state is cached")
         path.with_name(path.name + suffix).unlink()
         with pytest.raises(StoreFailed, match="moved, removed or replaced"):
             handle.write(b"late")
