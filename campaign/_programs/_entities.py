@@ -12,7 +12,6 @@ from typing import Any, Final, Generic, TypeVar, cast
 from kazoo.exceptions import KazooException
 
 import zkfence
-from zkfence._admin import _locks
 from zkfence_receivers import Handle, MarkCorrupt, Receiver, Refused, Stamp, ZkfenceError
 
 from . import _tally
@@ -83,6 +82,8 @@ class Entities(Generic[H]):
 
     def _count_and_tidy(self, locks: set[str]) -> None:
         """Count the locks that ZooKeeper removed, and occasionally delete idle locks left by the previous version."""
+        from zkfence._admin import _locks  # the previous version also imports this file, and has no such module
+
         self._report("removed locks", len(self._seen - locks))
         self._seen = locks
         if random.random() < 0.1:  # noqa: S311
