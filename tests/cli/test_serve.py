@@ -11,6 +11,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -180,6 +181,17 @@ def test_shutdown_completes_request_in_flight(files: list[str]) -> None:
         writing.join(60)
         assert done.is_set()
     assert (Path(files[-1]) / "r").read_bytes() == b"data"
+
+
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
+def test_repeated_signals_do_not_change_exit_status(files: list[str], signum: int) -> None:
+    with serving(*files) as (_, process):
+        deadline = time.monotonic() + 60
+        while process.poll() is None and time.monotonic() < deadline:
+            process.send_signal(signum)
+            time.sleep(0.001)
+        assert process.returncode == 0, process.stderr.read()
+        process.stderr.read()  # Python may log a signal that arrives while its handler is being replaced
 
 
 def test_idle_connections_do_not_block_new_clients(files: list[str]) -> None:

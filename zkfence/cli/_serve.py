@@ -30,6 +30,7 @@ from ._stores import StoreAdapter
 from ._zookeeper import with_config
 
 _SHUTDOWN_TIMEOUT: Final = 20  # seconds for requests to finish after SIGTERM; Kubernetes allows 30
+_SHUTDOWN_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 Listen = Annotated[
     str,
@@ -148,13 +149,16 @@ def _serve(
         def request_exit(*_: object) -> None:
             server.should_exit = True
 
-        for signum in (signal.SIGTERM, signal.SIGINT):
+        for signum in _SHUTDOWN_SIGNALS:
             signal.signal(signum, request_exit)  # uvicorn replaces this handler, and calls it again after shutdown
         metrics_url = None if metrics_address is None else serve_metrics(*metrics_address)
         typer.echo(f"serving {where} at {'http' if tls is None else 'https'}://{address}", err=True)
         if metrics_url is not None:
             typer.echo(f"metrics are at {metrics_url}", err=True)
         server.run([listener])
+        # Python removes its handlers before it exits, so a repeated signal would turn a clean shutdown into a kill.
+        for signum in _SHUTDOWN_SIGNALS:
+            signal.signal(signum, signal.SIG_IGN)
 
 
 def _tls_context(path: Path) -> ssl.SSLContext:
