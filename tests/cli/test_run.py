@@ -157,6 +157,22 @@ def test_command_acquiring_enclosing_lock_raises_would_deadlock(zkfence_ensemble
     assert "WouldDeadlock" in errors
 
 
+def test_would_deadlock_names_token_of_holder_in_older_epoch(zkfence_ensemble, zkfence_namespace):
+    program = (
+        "import os, zkfence\n"
+        "token = zkfence.Token.parse(os.environ['ZKFENCE_TOKEN'])\n"
+        "print(token.dotted)\n"
+        "zkfence.FencedLock._ceiling = token.sequence + 1\n"  # the next contender starts a new epoch
+        "with zkfence.connect(os.environ['ZKFENCE_ZK']) as zk:\n"
+        f"    zkfence.FencedLock(zk, 'a', namespace={zkfence_namespace!r}).acquire()"
+    )
+    command = (sys.executable, "-c", program)
+    with running(zkfence_ensemble.hosts, "a", "--namespace", zkfence_namespace, command=command) as run:
+        _, token, errors = run.wait()
+    assert "WouldDeadlock" in errors
+    assert f"token {token.strip()}" in errors
+
+
 def test_nested_run_detects_deadlock_behind_other_waiters(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     name, options = "a&b=c ü", ("--namespace", zkfence_namespace)
     lock = FencedLock(zkfence_zk, name, namespace=zkfence_namespace)
