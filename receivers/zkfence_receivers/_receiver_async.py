@@ -127,6 +127,10 @@ class Receiver(ABC):
                 await self._perform_claim(action, resource, grant, stamps)
         return stamps
 
+    async def _floors(self) -> dict[str, Token]:
+        """Return the floors of retired marks by prefix."""
+        return {}
+
     async def _perform_claim(self, action: Action, resource: str, grant: Claimant | Stamp, stamps: Stamps) -> None:
         async with diagnosing({resource: grant}), turn_of(stamps):
             await self.perform(Request(resource, action, stamps.claiming()))
@@ -231,6 +235,9 @@ class ThreadedReceiver(Receiver):
 
     async def put_reset(self, reset: Reset) -> None:
         await _in_thread(self._receiver.put_reset, reset)
+
+    async def _floors(self) -> dict[str, Token]:
+        return await _in_thread(self._receiver._floors)
 
 
 def in_threads(receiver: _blocking.Receiver) -> ThreadedReceiver:

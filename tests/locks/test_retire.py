@@ -5,10 +5,13 @@ The simulator covers the race conditions.
 
 from __future__ import annotations
 
+import asyncio
 import json
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 
 import pytest
+import redis.asyncio
 from kazoo.security import make_acl
 
 import zkfence
@@ -26,7 +29,9 @@ from zkfence_receivers import (
     HttpReceiver,
     MemoryReceiver,
     Mode,
+    PostgresReceiver,
     ReceiverError,
+    RedisReceiver,
     SqliteReceiver,
     StaleToken,
     Stamp,
@@ -168,6 +173,35 @@ def test_recorded_history_with_retired_marks_is_valid(shop, tmp_path):
         shop.finish("order-1", store)
         with pytest.raises(StaleToken):
             store.claim("order-1", replace(stale, mode=Mode.READ))
+    assert check(read_history(tmp_path)).violations == []
+
+
+@pytest.mark.parametrize("kind", ["threads", "redis", "postgres"])
+def test_retired_mark_read_with_asyncio_is_not_reported_as_lost(shop, kind, request, tmp_path):
+    name = f"async_{tmp_path.name[-8:]}"
+
+    async def read_mark(recorder, stack):
+        if kind == "redis":
+            client = await stack.enter_async_context(redis.asyncio.Redis(host=server.host, port=server.port))
+            store = aio.RedisReceiver(client, prefix=name)
+        elif kind == "postgres":
+            store = aio.PostgresReceiver(server.dsn, schema=name)
+        else:
+            store = aio.in_threads(shop.store)
+        async with stack, store:
+            return await recorder.receiver(store).mark("order-1")
+
+    with ExitStack() as stack, Recorder(tmp_path) as recorder:
+        if kind == "redis":
+            server = request.getfixturevalue("zkfence_redis")
+            shop.store = RedisReceiver(stack.enter_context(server.client()), prefix=name)
+        elif kind == "postgres":
+            server = request.getfixturevalue("zkfence_postgres")
+            shop.store = stack.enter_context(PostgresReceiver(server.dsn, schema=name))
+            shop.store.migrate()
+        shop.finish("order-1", recorder.receiver(shop.store))
+        assert shop.retire(all_upgraded=True).retired == 1
+        assert asyncio.run(read_mark(recorder, AsyncExitStack())) is None
     assert check(read_history(tmp_path)).violations == []
 
 

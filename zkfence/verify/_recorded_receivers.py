@@ -18,6 +18,7 @@ from zkfence_receivers.words import (
     ReceiverError,
     Refused,
     StaleToken,
+    Token,
     TransactionEnded,
 )
 from zkfence_receivers.words._token import SEQUENCES_PER_EPOCH
@@ -58,10 +59,16 @@ class _Requests:
             yield record_reply
 
     @contextmanager
-    def recorded_mark(self, resource: str) -> Iterator[Callable[..., None]]:
+    def recorded_mark(self, resource: str) -> Iterator[Callable[[Mark | None, dict[str, Token]], None]]:
+        """Record a mark query. Yield a callback for the mark and the floors, which can explain a missing mark."""
         invocation = self._invoke("mark", resource=self._prefix + resource)
+
+        def record_reply(mark: Mark | None, floors: dict[str, Token]) -> None:
+            floor = {"floor": str(max(floors.values()))} if floors else {}
+            invocation.ok(mark=None if mark is None else str(mark.token), **floor)
+
         with _record_errors(invocation):
-            yield lambda mark, **more: invocation.ok(mark=None if mark is None else str(mark.token), **more)
+            yield record_reply
 
     def _fields(self, request: Request) -> dict[str, object]:
         stamp = request.stamp
@@ -154,8 +161,7 @@ class RecordedReceiver(Receiver):
     def mark(self, resource: str) -> Mark | None:
         with self._requests.recorded_mark(resource) as record_reply:
             mark = self._receiver.mark(resource)
-            floors = self._receiver._floors() if mark is None else {}
-            record_reply(mark, **({"floor": str(max(floors.values()))} if floors else {}))
+            record_reply(mark, self._receiver._floors() if mark is None else {})
         return mark
 
     def size(self, resource: str) -> int | None:
@@ -182,7 +188,7 @@ class RecordedAsyncReceiver(receivers_aio.Receiver):
     async def mark(self, resource: str) -> Mark | None:
         with self._requests.recorded_mark(resource) as record_reply:
             mark = await self._receiver.mark(resource)
-            record_reply(mark)
+            record_reply(mark, await self._receiver._floors() if mark is None else {})
         return mark
 
     async def size(self, resource: str) -> int | None:

@@ -16,7 +16,7 @@ from .._sql._job import Grants, Job
 from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import AsyncSqlAlchemySession, Joined, async_orm_block, orm_write_guard, watch_orms
-from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
+from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _protected_tables
 from ._connections import limit_of
 from ._connections_async import BorrowedConnection, DatabaseArg, connections_of, drive
@@ -145,6 +145,9 @@ class PostgresReceiver(Receiver):
 
     async def put_reset(self, reset: Reset) -> None:
         await self._run(self._protocol.put_reset(reset))
+
+    async def _floors(self) -> dict[str, Token]:
+        return await self._run(self._protocol.floors())
 
     async def _run(self, steps: Steps[T], *locks: str) -> T:
         async with self._limit.async_slot(locks):

@@ -12,7 +12,7 @@ from redis.exceptions import RedisError
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver, turn_of
 from .._shared._durations import Duration
-from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
+from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, Token, check_name
 from ._connections_async import ClusterConnections, Connections
 from ._durability import Durability, DurabilityOptions
 from ._event_loops import ClientPool
@@ -21,6 +21,7 @@ from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT
 from ._pipelines._pipeline_async import Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import CheckEncoding, CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._retirement import ReadFloors
 from ._scripts import Scripts, Source
 
 T = TypeVar("T")
@@ -46,8 +47,8 @@ class RedisReceiver(Receiver):
         if not isinstance(client, redis.asyncio.Redis | RedisCluster):
             kind = f"{type(client).__module__}.{type(client).__qualname__}"
             raise TypeError(f"client must be a redis.asyncio.Redis or redis.asyncio.RedisCluster, got {kind}")
-        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
+        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout, prefix)
         self._client = client
         self._connections: Connections | ClusterConnections = (
             ClusterConnections(client, self._options)
@@ -95,6 +96,9 @@ class RedisReceiver(Receiver):
     async def put_reset(self, reset: Reset) -> None:
         """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
         await self._execute(PutReset(self._options, self._prefix, reset))
+
+    async def _floors(self) -> dict[str, Token]:
+        return {} if isinstance(self._client, RedisCluster) else await self._execute(ReadFloors(self._prefix))
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
         allowed = AllowedKeys(self._prefix, resource, one_slot=isinstance(self._client, RedisCluster))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,7 +12,17 @@ import pytest
 import redis
 import redis.asyncio
 
-from zkfence_receivers import MarkCorrupt, Mode, ReceiverError, RedisReceiver, StaleToken, Token, UnsafeStore, aio
+from zkfence_receivers import (
+    MarkCorrupt,
+    Mode,
+    ReceiverError,
+    RedisReceiver,
+    StaleToken,
+    Token,
+    UnsafeStore,
+    UnverifiedStore,
+    aio,
+)
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.words import Stamp
 
@@ -181,6 +192,7 @@ def test_marks_can_be_retired_at_maxmemory(client: redis.Redis) -> None:
         client.config_set("maxmemory", 0)
 
 
+@pytest.mark.filterwarnings("ignore:this Redis user cannot read")
 @pytest.mark.parametrize("keys", ["~zkfence:{r}:*", "~*{r*", "(~zkfence:{r}:* +@all)"])
 def test_retirement_fails_if_acl_user_cannot_read_floors(server: LocalRedis, client: redis.Redis, keys: str) -> None:
     store = RedisReceiver(client)
@@ -196,6 +208,28 @@ def test_retirement_fails_if_acl_user_cannot_read_floors(server: LocalRedis, cli
         add_user(client, keys)
         with pytest.raises(MarkCorrupt, match="ACL"):
             RedisReceiver(worker).claim("r", stamp(7))
+
+
+def test_user_who_cannot_read_floors_is_warned_before_first_request(server: LocalRedis, client: redis.Redis) -> None:
+    RedisReceiver(client, prefix="shop").claim("r", stamp(7))
+    assert retire(RedisReceiver(client, prefix="shop")) == 1
+    client.function_flush()  # like a restart, this makes the library forget that floors exist
+    add_user(client, "~shop:{r}:*")
+
+    async def claim() -> None:
+        async with redis.asyncio.Redis(host=server.host, port=server.port, **WORKER) as worker:
+            await aio.RedisReceiver(worker, prefix="shop").claim("r", stamp(7))
+
+    with server.client(**WORKER) as worker:
+        with pytest.warns(UnverifiedStore, match=r"Add %R~shop:\{\}:floors"):
+            assert RedisReceiver(worker, prefix="shop").check() == "unverified"
+        with warnings.catch_warnings(action="error"), pytest.raises(UnverifiedStore):
+            asyncio.run(claim())
+        add_user(client, "~shop:{r}:*", "%R~shop:{}:floors")
+        store = RedisReceiver(worker, prefix="shop")
+        assert store.check() == "verified"
+        with pytest.raises(StaleToken):
+            store.claim("r", stamp(7))
 
 
 def test_unrelated_users_do_not_prevent_retirement(client: redis.Redis) -> None:
