@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from ._receiver import Receiver, Request, grantless_read
-from .words import Action, StaleToken, Stamp, Token
+from ._receiver import Receiver, Request
+from .words import Action, Mode, StaleToken, Stamp, Token
 
 RESOURCE: Final = "zkfence-health"
 LOCK: Final = "zkfence/health"
@@ -25,5 +25,5 @@ def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = F
     with suppress(StaleToken):  # a concurrent health check has just succeeded
         for action in (Action.CLAIM, Action.WRITE, Action.DELETE) if write else (Action.CLAIM,):
             receiver.perform(Request(resource, action, stamp))
-    # Reading a resource that has no mark requires additional permissions, such as s3:ListBucket.
-    receiver.perform(grantless_read(f"{RESOURCE}-unclaimed", None))
+    # Reading a resource that has no mark requires additional permissions, such as s3:ListBucket or Redis's floors.
+    receiver.perform(Request(f"{RESOURCE}-unclaimed", Action.READ, Stamp(Token(1), LOCK, mode=Mode.READ)))

@@ -90,16 +90,6 @@ def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> 
     assert "UNKNOWN: " in blind.stdout
 
 
-def test_check_is_inconclusive_if_user_cannot_read_floors(client: redis.Redis, url: str) -> None:
-    client.execute_command("ACL", "SETUSER", "narrow", "on", ">x", "~shop:{zkfence-health*", "+@all")
-    check = ("redis", "check", url.replace(f":{SECRET}", "narrow:x"), "--prefix", "shop")
-    hidden = run(*check)
-    assert (hidden.status, "Add %R~shop:{}:floors" in hidden.stdout) == (3, True)
-    client.execute_command("ACL", "SETUSER", "narrow", "%R~shop:{}:floors")
-    assert run(*check).status == 0
-    client.acl_deluser("narrow")
-
-
 def test_retire_rejects_server_with_eviction_policy(client: redis.Redis, url: str, closed_address: str) -> None:
     client.config_set("maxmemory-policy", "allkeys-lru")
     try:

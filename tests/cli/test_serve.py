@@ -31,6 +31,7 @@ from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalPostgres, LocalRedis, LocalS3
 
 from .conftest import ZKFENCE
+from .tools.receiver_command import run
 
 
 @contextmanager
@@ -99,6 +100,16 @@ def test_gateway_rejects_stale_writes(store: list[str]) -> None:
             old.write(b"late")
         assert new.read() == b"new"
         assert new.delete()
+
+
+def test_gateway_is_unhealthy_if_redis_user_cannot_read_floors() -> None:
+    with LocalRedis() as redis, redis.client() as admin:
+        keys = ("~zkfence:{zkfence-health*", "%R~zkfence:{}:floors")
+        admin.execute_command("ACL SETUSER", "gateway", "on", ">pw", "+@all", *keys)
+        with serving("serve", f"redis://gateway:pw@{redis.host}:{redis.port}") as (url, _):
+            assert run("check", url).status == 0
+            admin.execute_command("ACL SETUSER", "gateway", "resetkeys", keys[0])
+            eventually(lambda: "{}:floors" in run("check", url).stdout, "the health check names the missing key")
 
 
 def test_rejections_appear_in_log_and_metrics(files: list[str]) -> None:

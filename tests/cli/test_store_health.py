@@ -48,7 +48,10 @@ def server() -> Iterator[LocalRedis]:
         yield server
 
 
-@pytest.mark.parametrize("rules", ["resetkeys ~other:*", "-set", "-exists", "-@scripting", "-mset", "-strlen"])
+@pytest.mark.parametrize(
+    "rules",
+    ["resetkeys ~other:*", "resetkeys ~app:{zkfence-health*", "-set", "-exists", "-@scripting", "-mset", "-strlen"],
+)
 def test_check_reports_missing_redis_permission(server: LocalRedis, rules: str) -> None:
     url = f"redis://app:pw@{server.host}:{server.port}?prefix=app"
     with server.client() as admin:

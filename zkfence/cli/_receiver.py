@@ -63,9 +63,9 @@ def show(store: StoreAdapter, resource: options.Resource, as_json: options.Json 
 def check(store: StoreAdapter, as_json: options.Json = False) -> None:
     """Check that a store is durable and accepts claims.
 
-    The check claims the reserved resource zkfence-health, so run it with the workers' URL and credentials. It also
-    lists protected tables, and fails if their triggers are disabled or damaged. MariaDB and MySQL show those only to a
-    user with the TRIGGER privilege.
+    The check uses reserved resources whose names start with zkfence-health, so run it with the workers' URL and
+    credentials. It also lists protected tables, and fails if their triggers are disabled or damaged. MariaDB and MySQL
+    show those only to a user with the TRIGGER privilege.
 
     Exit status: 0 if the store is healthy, 1 if it is unsafe or the claim fails, 2 for invalid arguments, 3 if some
     settings could not be verified.

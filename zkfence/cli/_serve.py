@@ -16,6 +16,7 @@ from typing import Annotated, Final
 import typer
 
 from zkfence_receivers import Receiver, Stamp
+from zkfence_receivers._health import RESOURCE as HEALTH_RESOURCE
 from zkfence_receivers._http import _wire
 from zkfence_receivers._shared._paths import local_path
 from zkfence_receivers._shared._secrets import Renewable
@@ -126,7 +127,7 @@ def _serve(
         application = gateway(receiver, key=key, max_bytes=max_bytes, is_current=is_current)
     except ValueError as error:
         fail(f"{GATEWAY_KEY}: {error}")
-    receiver.mark("health")  # fail at startup if the store is missing or unusable
+    receiver.mark(HEALTH_RESOURCE)  # fail at startup if the store is missing or unusable
     with _create_listener(host, port) as listener:
         address = f"{listen.rpartition(':')[0]}:{listener.getsockname()[1]}"
         asyncio.constants.SSL_SHUTDOWN_TIMEOUT = 1.0  # idle clients ignore close_notify, and the default is 30 s

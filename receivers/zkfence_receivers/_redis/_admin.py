@@ -14,8 +14,8 @@ from redis.exceptions import RedisClusterException, ResponseError
 from .._health import RESOURCE
 from ..words import StoreFailed
 from ._connections import ClusterClient, ClusterConnections, Connections
-from ._durability import DurabilityOptions, Findings, Info, failover_risk, floors_risk, read_info, read_settings
-from ._keys import Keys, floors_key
+from ._durability import DurabilityOptions, Findings, Info, failover_risk, read_info, read_settings
+from ._keys import Keys
 from ._library import OUTDATED, REVISION, load_library, read_revision
 from ._protocol import Query
 from ._server import ServerState
@@ -40,7 +40,6 @@ class ServerReport:
     findings: Findings
     library: int | None
     hints: Sequence[str]
-    floors_risk: str | None
 
     def warnings(self, replicas: int) -> Iterator[str]:
         """Yield the risks that depend on how clients use the server."""
@@ -59,9 +58,9 @@ def deploy(client: Redis | RedisCluster) -> Iterator[tuple[str, Deployed]]:
         yield name, master.execute(_Deploy("", b""))
 
 
-def survey(client: Redis | RedisCluster, prefix: str) -> Iterator[tuple[str, ServerReport]]:
+def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, ServerReport]]:
     for name, master in _masters(client):
-        yield name, master.execute(_Inspect("", floors_key(prefix)))
+        yield name, master.execute(_Inspect("", b""))
 
 
 def health_resources(client: Redis | RedisCluster, prefix: str) -> Iterable[str]:
@@ -116,7 +115,7 @@ class _Inspect(Query[ServerReport]):
         except ResponseError:
             revision = None
         hints = yield from _hints()
-        return ServerReport(info, findings, revision, hints, (yield from floors_risk(info, self.key)))
+        return ServerReport(info, findings, revision, hints)
 
 
 def _hints() -> Steps[Sequence[str]]:

@@ -7,12 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from redis.exceptions import NoPermissionError
-
 from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
 from ._errors import is_unknown_or_denied
-from ._keys import floors_key
 from ._wire import CommandBatch, Steps, pack
 
 Durability = Literal["verified", "unverified", "asserted"]
@@ -41,11 +38,10 @@ class DurabilityOptions:
     durability: Durability
     replicas: int = 0
     replicas_timeout: float = 1.0
-    floors: bytes = b""  # the key of the receiver's floors
     warned: set[str] = field(default_factory=set)
 
     @classmethod
-    def of(cls, durability: str, replicas: int, replicas_timeout: Duration, prefix: str) -> DurabilityOptions:
+    def of(cls, durability: str, replicas: int, replicas_timeout: Duration) -> DurabilityOptions:
         if durability not in ("verify", "asserted"):
             raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         if type(replicas) is not int or replicas < 0:
@@ -53,9 +49,7 @@ class DurabilityOptions:
         replicas_timeout = seconds(replicas_timeout, "replicas_timeout")
         if not replicas_timeout > 0:
             raise ValueError(f"replicas_timeout must be positive, got {replicas_timeout!r}")
-        return cls(
-            "asserted" if durability == "asserted" else "unverified", replicas, replicas_timeout, floors_key(prefix)
-        )
+        return cls("asserted" if durability == "asserted" else "unverified", replicas, replicas_timeout)
 
     def warn_once(self, message: str) -> None:
         if message not in self.warned:
@@ -66,7 +60,7 @@ class DurabilityOptions:
 def check_durability(resource: str, info: Info, options: DurabilityOptions) -> Steps[None]:
     """Check the server's settings and record the result in ``options``.
 
-    Raises `UnsafeStore` for an unsafe setting. Warns if settings or floors are hidden, or replicas are not awaited.
+    Raises `UnsafeStore` for an unsafe setting. Warns if a setting is unreadable, or if writes do not wait for replicas.
     """
     findings = yield from read_settings(info)
     if findings.problems:
@@ -75,10 +69,7 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
             resource,
             f"this Redis server is not safe for fencing, so the request was not sent: {problems}. " + _SKIP_HINT,
         )
-    hidden = yield from floors_risk(info, options.floors)
-    options.durability = "unverified" if findings.unknown or hidden else "verified"
-    if hidden:
-        options.warn_once(hidden)
+    options.durability = "unverified" if findings.unknown else "verified"
     if findings.unknown:
         options.warn_once(
             f"cannot read {', '.join(findings.unknown)} from this Redis server, so its durability is "
@@ -86,19 +77,6 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
         )
     if risk := failover_risk(info, options.replicas):
         options.warn_once(risk)
-
-
-def floors_risk(info: Info, key: bytes) -> Steps[str | None]:
-    """Return a warning if the ACL hides the floors. Requests then cannot tell a retired mark from a new resource."""
-    if info.get("cluster_enabled") == "1":  # a cluster has no floors
-        return None
-    [response] = yield CommandBatch(pack(b"GET", key))
-    if not isinstance(response, NoPermissionError):
-        return None
-    return (
-        f"this Redis user cannot read {key.decode()}, so its stale writes are accepted if marks were ever retired. "
-        f"Add %R~{key.decode()} to its ACL rules (without %R on Redis 6.2)"
-    )
 
 
 def failover_risk(info: Info, awaited: int = 0) -> str | None:

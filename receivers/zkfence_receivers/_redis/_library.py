@@ -18,9 +18,9 @@ from ._errors import is_unknown_or_denied
 from ._wire import CommandBatch, Steps, pack
 
 PROTOCOL: Final = 1
-REVISION: Final = 9  # increment when the Lua code's behaviour changes; clients replace older revisions
+REVISION: Final = 10  # increment when the Lua code's behaviour changes; clients replace older revisions
 NAME: Final = f"zkfence_{PROTOCOL}"  # the library's name, and the prefix of its function names
-FLOORS_SINCE: Final = 9  # the first revision that enforces floors
+FLOORS_SINCE: Final = 10  # the first revision that enforces floors for every user
 WITH_FLOORS: Final = "_with_floors"  # suffix of function aliases that exist only in revisions that enforce floors
 OUTDATED: Final = (
     f"the function library {NAME} is outdated: pipelines may fail or be rolled back incompletely, and revisions "

@@ -48,8 +48,8 @@ class RedisReceiver(Receiver):
         data key that is not a string is never overwritten: the request raises `StoreFailed`.
     :param durability: with ``"verify"``, each new connection checks that the server is a master and persists every
         write (``zkfence docs redis``), waiting up to 5 seconds for a new server's first append-only file. Unsafe
-        settings raise `UnsafeStore`. Hidden settings, an ACL that hides the floors, or more connected replicas than
-        ``replicas`` cause an `UnverifiedStore` warning. ``"asserted"`` skips these checks.
+        settings raise `UnsafeStore`. Hidden settings, or more connected replicas than ``replicas``, cause an
+        `UnverifiedStore` warning. ``"asserted"`` skips these checks.
     :param replicas: how many replicas must confirm each claim and change. They confirm it on disk (``WAITAOF``), or in
         memory (``WAIT``) before Redis 7.2 or if the master has no append-only file. A failover can lose acknowledged
         writes unless you wait for all replicas.
@@ -69,8 +69,8 @@ class RedisReceiver(Receiver):
         if not isinstance(client, redis.Redis | RedisCluster):
             kind = f"{type(client).__module__}.{type(client).__qualname__}"
             raise TypeError(f"client must be a redis.Redis or redis.cluster.RedisCluster, got {kind}")
+        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
-        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout, prefix)
         self._client = client
         self._connections: Connections | ClusterConnections = (
             ClusterConnections(client, self._options)

@@ -47,8 +47,8 @@ class RedisReceiver(Receiver):
         if not isinstance(client, redis.asyncio.Redis | RedisCluster):
             kind = f"{type(client).__module__}.{type(client).__qualname__}"
             raise TypeError(f"client must be a redis.asyncio.Redis or redis.asyncio.RedisCluster, got {kind}")
+        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
-        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout, prefix)
         self._client = client
         self._connections: Connections | ClusterConnections = (
             ClusterConnections(client, self._options)

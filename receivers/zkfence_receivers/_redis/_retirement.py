@@ -10,7 +10,7 @@ from redis.exceptions import ClusterCrossSlotError, NoPermissionError, RedisErro
 
 from ..words import MarkCorrupt, ReceiverError, StoreFailed, Token
 from ._durability import DurabilityOptions
-from ._errors import explain, is_unknown_or_denied
+from ._errors import explain
 from ._keys import Keys, floors_key
 from ._library import FLOORS_SINCE, RAISE_FLOOR, RETIRE, read_revision
 from ._protocol import Exchange, Query, replication_error, wait_command
@@ -35,7 +35,7 @@ class ReadFloors(Query[dict[str, Token]]):
 
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[dict[str, Token]]:
         [text] = yield from self._round_trip(pack(b"GET", self.key))
-        if text is None or isinstance(text, NoPermissionError):  # floors cannot be set while an ACL hides this key
+        if text is None or isinstance(text, NoPermissionError):  # requests of such a user are rejected
             return {}
         if isinstance(text, Exception):
             raise text
@@ -66,51 +66,14 @@ class _Step(Exchange[Any]):
 
 
 class CheckRetirement(_Step):
-    """Fails if the server is a cluster node, or if a user can write marks but cannot read the floors."""
+    """Fails if the server is a cluster node, or if the user may not scan for marks."""
 
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[None]:
         try:  # a non-cluster client may be connected to a cluster node
             yield from self._command(b"EXISTS", self.key, *(Keys.of(self._prefix, name).mark for name in "ab"))
         except ClusterCrossSlotError:
             raise ReceiverError("", CLUSTER) from None
-        except NoPermissionError:
-            pass  # reported by the ACL check below
-        try:
-            users = yield from self._command(b"ACL", b"LIST")
-        except ResponseError as error:
-            if not is_unknown_or_denied(error):
-                raise
-            if self._options.durability == "asserted":
-                return
-            raise ReceiverError(
-                "",
-                f"cannot check that every Redis user can read {self.key.decode()} ({error}). Retire marks as a user "
-                'who may run ACL LIST, or check it yourself and pass durability="asserted" (?durability=asserted)',
-            ) from error
-        rules = [user.decode(errors="replace") for user in users]
-        if names := [user.split()[1] for user in rules if any(map(self._hides_floors, user.split(" (")))]:
-            raise ReceiverError(
-                "",
-                f"these Redis users may write marks but cannot read the floors, so they would accept stale writes: "
-                f"{', '.join(names)}. Add the key {self.key.decode()} to their ACL rules. Nothing was changed",
-            )
-
-    def _hides_floors(self, selector: str) -> bool:
-        """Return whether ACL rules allow writing a mark but not reading the floors. If unsure, return ``True``."""
-        start, writes = f"{self._prefix}:{{", False
-        for access, pattern in re.findall(r"(?:^| )(%R|%W|%RW|)~(\S+)", selector.removesuffix(")")):
-            if access != "%W" and re.fullmatch(_regex(pattern), self.key.decode()):
-                return False
-            parts = _WILDCARD.split(pattern)
-            head, tail = parts[0], parts[-1]
-            writes |= access != "%R" and start.startswith(head[: len(start)]) and "}:mark".endswith(tail[-6:])
-        return writes
-
-
-def _regex(glob: str) -> str:
-    """Translate a Redis glob pattern to a regular expression. Character classes match nothing."""
-    special = {"*": ".*", "?": ".", "[": "(?!)"}
-    return "".join(special.get(part) or re.escape(part[-1]) for part in re.findall(r"\\?.", glob))
+        yield from self._command(b"SCAN", b"0", b"COUNT", b"1")
 
 
 class RaiseFloor(_Step):

@@ -98,7 +98,7 @@ class ServerState:
 
 def _may_exist(floors: bytes) -> Steps[bool]:
     [found] = yield CommandBatch(pack(b"EXISTS", floors))
-    return found != 0 and not isinstance(found, NoPermissionError | AskError)  # matches load_floors in core.lua
+    return found != 0 and not isinstance(found, AskError)  # a cluster has no floors
 
 
 def _is_fcall_unavailable(response: ResponseError) -> bool:

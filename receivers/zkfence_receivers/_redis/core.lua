@@ -287,17 +287,20 @@ local function decode(name)
   return (name:gsub('%%(%x%x)', function(hex) return string.char(tonumber(hex, 16)) end))
 end
 
--- Reads a key that the call did not declare. On failure, returns nil and the error, if any. This always fails in a
--- cluster, so cluster mode is remembered to avoid inflating the server's error statistics.
+-- Reads a key that the call did not declare. On failure, returns nil and the error, which is DENIED if the ACL forbids
+-- it. This always fails in a cluster, so cluster mode is remembered to avoid inflating the server's error statistics.
+local DENIED = 'denied'
 local clustered = false
 local function peek(command, key)
-  if clustered or redis.acl_check_cmd and not redis.acl_check_cmd(command, key) then
+  if clustered then
     return nil
+  elseif redis.acl_check_cmd and not redis.acl_check_cmd(command, key) then
+    return nil, DENIED
   end
   local found = redis.pcall(command, key)
   if error_of(found) then
     clustered = found.err:find('same slot', 1, true) or found.err:find('non local key', 1, true)
-    return nil, found.err
+    return nil, found.err:find('user executing the script', 1, true) and DENIED or found.err -- as worded by Redis 6.2
   end
   return found
 end
@@ -348,39 +351,47 @@ local function merged(mark, key)
   return checked(mark)
 end
 
--- Returns the floors by lock prefix. If the key is unreadable, returns nil, plus a reason if the request must fail. An
--- unreadable key normally means that there are no floors: they cannot be set in a cluster or while an ACL hides the
--- key. ACLs can change later, so `has_floors` remembers the keys in which any user has found floors.
-local has_floors = {}
+-- Returns whether cluster mode is on. `peek` cannot find that out for a key that the ACL denies.
+local function is_cluster()
+  local info = redis.pcall('INFO', 'cluster')
+  clustered = type(info) == 'string' and info:find('cluster_enabled:1', 1, true) ~= nil
+  return clustered
+end
+
+-- Returns the floors by lock prefix, or nil and an error response. A cluster has no floors. Elsewhere, a user who may
+-- not read them is rejected even if there are none, because it cannot tell a retired mark from a new resource.
 local function load_floors(key)
   local text, err = peek('GET', key)
-  if text == false then
-    return {}
+  if err == DENIED and not is_cluster() then
+    return nil, redis.error_reply('NOPERM this user must be allowed to read ' .. key .. ': add %R~' .. key
+      .. ' to its ACL rules (without %R on Redis 6.2)')
   elseif not text and not (err and err:find('WRONGTYPE', 1, true)) then
-    return nil, has_floors[key] and 'marks were retired, but the ACL does not let this user read ' .. key
+    return {}
   end
-  has_floors[key] = true
   local valid, floors = pcall(cjson.decode, text)
   valid = valid and type(floors) == 'table'
   for prefix, floor in pairs(valid and floors or {}) do
     valid = valid and type(prefix) == 'string' and type(floor) == 'string' and is_token(floor)
   end
   if not valid then
-    return nil, key .. ' does not hold valid floors'
+    return nil, {'mark-corrupt', key .. ' does not hold valid floors'}
   end
   return floors
 end
 
--- Returns the highest floor that applies to the lock, if any, or nil and a reason to fail the request.
+-- Returns the highest floor that applies to the lock, if any, or nil and an error response.
 local function floor_of(mark_key, lock)
-  local floors, corrupt = load_floors(mark_key:match('^[^{]*') .. '{}:floors')
+  if lock == '' then -- a reader without a grant, which no prefix matches
+    return nil
+  end
+  local floors, failed = load_floors(mark_key:match('^[^{]*') .. '{}:floors')
   local highest
   for prefix, floor in pairs(floors or {}) do
     if lock:sub(1, #prefix) == prefix and older(highest or '', floor) then
       highest = floor
     end
   end
-  return highest, corrupt
+  return highest, failed
 end
 
 local function judge_in_full(action, keys, argv, unencoded)
@@ -392,12 +403,15 @@ local function judge_in_full(action, keys, argv, unencoded)
   if unencoded and not corrupt then
     mark, corrupt = merged(mark, unencoded)
   end
-  local behind = not mark or request.mode.claimed and older(mark.token, request.token)
-  if behind and not corrupt then
-    request.floor, corrupt = floor_of(keys[1], request.lock)
-  end
   if corrupt then
     return nil, {'mark-corrupt', corrupt}
+  end
+  local behind = not mark or request.mode.claimed and older(mark.token, request.token)
+  if behind then
+    request.floor, refused = floor_of(keys[1], request.lock)
+    if refused then
+      return nil, refused
+    end
   end
   local data_present = not mark and redis.call('EXISTS', keys[2]) == 1
   if request.mode.claimed and behind and not data_present then

@@ -3,9 +3,9 @@
 
 -- KEYS: the floors. ARGV: the prefix and the floor. Returns the effective floor.
 define('floor', {}, function(keys, argv)
-  local floors, corrupt = load_floors(keys[1])
-  if not floors then
-    return {'mark-corrupt', corrupt or 'cannot read ' .. keys[1]}
+  local floors, failed = load_floors(keys[1])
+  if failed then
+    return failed
   elseif older(floors[argv[1]] or '', argv[2]) then
     floors[argv[1]] = argv[2]
   end

@@ -53,6 +53,18 @@ def test_retirement_is_rejected_on_cluster(cluster: LocalRedisCluster, client: R
     assert RedisReceiver(client)._floors() == {}
 
 
+@pytest.mark.parametrize("rules", [[], ["-fcall"]])
+def test_cluster_user_needs_no_access_to_floors(cluster: LocalRedisCluster, prefix: str, rules: list[str]) -> None:
+    for node in cluster.nodes:
+        with node.client() as admin:
+            admin.function_flush()  # the library remembers that it runs in a cluster
+            admin.execute_command("ACL SETUSER", "narrow", "reset", "on", ">pw", f"~{prefix}:{{r*", "+@all", *rules)
+    with RedisCluster(cluster.nodes[0].host, cluster.nodes[0].port, username="narrow", password="pw") as client:
+        handle = RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
+        handle.write(b"data")
+        assert handle.read() == b"data"
+
+
 def test_resources_span_nodes_and_each_uses_one_slot(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str
 ) -> None:

@@ -23,7 +23,6 @@ from zkfence_receivers import (
     StaleToken,
     StoreFailed,
     UnsafeStore,
-    UnverifiedStore,
     ZkfenceError,
 )
 from zkfence_receivers._redis._errors import translate
@@ -372,8 +371,7 @@ def test_minimal_acl_permissions_are_sufficient(
         assert store.mark("r") is not None
         assert store.durability == ("verified" if probing else "asserted")
         other = RedisReceiver(client, prefix="other", durability=durability)
-        with pytest.warns(UnverifiedStore, match="other:{}:floors") if probing else contextlib.nullcontext():
-            assert_all_fail(other, [*CHANGES, CLAIM], StoreFailed, "permission")
+        assert_all_fail(other, [*CHANGES, CLAIM], StoreFailed, "permission")
     assert direct.keys("other*") == []
     used = call[0]
     assert calls(direct, used) > 0

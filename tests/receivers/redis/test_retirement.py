@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,9 +17,9 @@ from zkfence_receivers import (
     ReceiverError,
     RedisReceiver,
     StaleToken,
+    StoreFailed,
     Token,
     UnsafeStore,
-    UnverifiedStore,
     aio,
 )
 from zkfence_receivers.testing import LocalRedis
@@ -192,49 +191,41 @@ def test_marks_can_be_retired_at_maxmemory(client: redis.Redis) -> None:
         client.config_set("maxmemory", 0)
 
 
-@pytest.mark.filterwarnings("ignore:this Redis user cannot read")
-@pytest.mark.parametrize("keys", ["~zkfence:{r}:*", "~*{r*", "(~zkfence:{r}:* +@all)"])
-def test_retirement_fails_if_acl_user_cannot_read_floors(server: LocalRedis, client: redis.Redis, keys: str) -> None:
-    store = RedisReceiver(client)
-    add_user(client, keys)
-    with server.client(**WORKER) as worker:
+@pytest.mark.parametrize("rules", [[], ["-fcall"], ["-info"]])
+def test_user_who_cannot_read_floors_is_rejected(backend: Backend, store: RedisReceiver, rules: list[str]) -> None:
+    with backend.server.client() as client:
+        add_user(client, "~zkfence:*", *rules)
+        with backend.server.client(**WORKER) as connection:
+            worker = RedisReceiver(connection, durability="asserted")
+            handle = worker.claim("r", stamp(7))
+            assert retire(RedisReceiver(client)) == 1
+            client.execute_command("ACL", "SETUSER", "worker", "resetkeys", "~zkfence:{r}:*")
+            for attempt in (
+                lambda: worker.claim("r", stamp(7)),
+                lambda: worker.adopt("r", stamp(7)),
+                lambda: worker.apply_stamped("r", b"stale", stamp(7)),
+                lambda: handle.write(b"stale"),
+                lambda: handle.run_script("redis.call('SET', KEYS[1], 'stale')", [handle.key("k")]),
+                handle.read,
+            ):
+                with pytest.raises(StoreFailed, match=r"add %R~zkfence:\{\}:floors"):
+                    attempt()
+            assert worker.snapshot("r") is None
+            assert client.keys() == [FLOORS.encode()]
+
+            client.execute_command("ACL", "SETUSER", "worker", f"%R~{FLOORS}")
+            with pytest.raises(StaleToken):
+                worker.claim("r", stamp(7))
+            worker.claim("r", stamp(FLOOR)).write(b"current")
+
+
+@pytest.mark.filterwarnings("ignore:the function library")
+def test_outdated_library_is_not_used_if_floors_are_unreadable(server: LocalRedis, client: redis.Redis) -> None:
+    retire(RedisReceiver(client))
+    client.function_load(EARLIER, replace=True)
+    add_user(client, "~zkfence:{r}:*", "-function|load")
+    with server.client(**WORKER) as worker, pytest.raises(StoreFailed, match="floors"):
         RedisReceiver(worker).claim("r", stamp(7))
-        with pytest.raises(ReceiverError, match=r"cannot read the floors.*: worker\."):
-            retire(store)
-        add_user(client, "~zkfence:{r}:*", f"%R~{FLOORS}")
-        assert retire(store) == 1
-        with pytest.raises(StaleToken):
-            RedisReceiver(worker).claim("r", stamp(7))
-        add_user(client, keys)
-        with pytest.raises(MarkCorrupt, match="ACL"):
-            RedisReceiver(worker).claim("r", stamp(7))
-
-
-def test_user_who_cannot_read_floors_is_warned_before_first_request(server: LocalRedis, client: redis.Redis) -> None:
-    RedisReceiver(client, prefix="shop").claim("r", stamp(7))
-    assert retire(RedisReceiver(client, prefix="shop")) == 1
-    client.function_flush()  # like a restart, this makes the library forget that floors exist
-    add_user(client, "~shop:{r}:*")
-
-    async def claim() -> None:
-        async with redis.asyncio.Redis(host=server.host, port=server.port, **WORKER) as worker:
-            await aio.RedisReceiver(worker, prefix="shop").claim("r", stamp(7))
-
-    with server.client(**WORKER) as worker:
-        with pytest.warns(UnverifiedStore, match=r"Add %R~shop:\{\}:floors"):
-            assert RedisReceiver(worker, prefix="shop").check() == "unverified"
-        with warnings.catch_warnings(action="error"), pytest.raises(UnverifiedStore):
-            asyncio.run(claim())
-        add_user(client, "~shop:{r}:*", "%R~shop:{}:floors")
-        store = RedisReceiver(worker, prefix="shop")
-        assert store.check() == "verified"
-        with pytest.raises(StaleToken):
-            store.claim("r", stamp(7))
-
-
-def test_unrelated_users_do_not_prevent_retirement(client: redis.Redis) -> None:
-    add_user(client, "~cache:*", "~*:session", "%R~zkfence:{r}:*")
-    assert retire(RedisReceiver(client)) == 0
 
 
 def test_documented_acl_user_is_subject_to_floors_and_cannot_retire_marks(
@@ -245,7 +236,7 @@ def test_documented_acl_user_is_subject_to_floors_and_cannot_retire_marks(
     with server.client(**WORKER) as worker:
         with pytest.raises(StaleToken):
             RedisReceiver(worker).claim("r", stamp(7))
-        with pytest.raises(ReceiverError, match="ACL LIST"):
+        with pytest.raises(ReceiverError, match=r"lacks a permission.*scan"):
             retire(RedisReceiver(worker))
 
 

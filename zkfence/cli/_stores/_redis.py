@@ -13,7 +13,9 @@ from .._output import Output
 from ._store import AddressError, StoreAdapter, StoreReport
 
 if TYPE_CHECKING:
-    from zkfence_receivers import RedisReceiver
+    import redis
+    from redis.cluster import RedisCluster
+
     from zkfence_receivers._redis._admin import ServerReport
 
 Url = Annotated[
@@ -49,8 +51,8 @@ def deploy(
         raise typer.BadParameter("pass the server's URL, or --print")
     output = Output(as_json)
     servers = {}
-    with _connect(RedisStore(url)) as receiver:
-        for name, done in _admin.deploy(receiver._client):
+    with _connect(RedisStore(url)) as client:
+        for name, done in _admin.deploy(client):
             servers[name] = done.value
             output.echo(f"{name}: library {_library.NAME}, revision {_library.REVISION}: {done}")
     output.print_json({"library": _library.NAME, "revision": _library.REVISION, "servers": servers})
@@ -72,14 +74,12 @@ class RedisStore(StoreAdapter):
         from zkfence_receivers._redis import _admin
 
         found = StoreReport(self.url.where, {})
-        with _connect(self) as receiver:
-            for name, survey in _admin.survey(receiver._client, receiver.prefix):
+        with _connect(self) as client:
+            for name, survey in _admin.survey(client):
                 found.facts[name] = _format_survey(survey)
                 if not self._asserted:
                     found.problems.extend(f"{name}: {text}" for text in survey.findings.problems)
                     found.unknown.extend(f"{name}: cannot read {text}" for text in survey.findings.unknown)
-                    if survey.floors_risk:
-                        found.unknown.append(f"{name}: {survey.floors_risk}")
                 found.hints.extend(f"{name}: {text}" for text in survey.hints)
                 found.warnings.extend(
                     f"{name}: {text}" for text in survey.warnings(self.url.options.get("replicas", 0))
@@ -97,7 +97,7 @@ def _format_survey(survey: ServerReport) -> str:
 
 
 @contextmanager
-def _connect(store: RedisStore) -> Iterator[RedisReceiver]:
+def _connect(store: RedisStore) -> Iterator[redis.Redis | RedisCluster]:
     from zkfence_receivers import RedisReceiver  # imported first, because its ImportError names the missing extra
     from zkfence_receivers._redis._errors import explain
 
@@ -106,6 +106,6 @@ def _connect(store: RedisStore) -> Iterator[RedisReceiver]:
     with store.open(unchecked=True) as (receiver, where):
         assert isinstance(receiver, RedisReceiver)
         try:
-            yield receiver
+            yield receiver._client
         except (RedisError, RedisClusterException) as error:
             raise AddressError(f"{where}: {explain(error)}") from error
