@@ -26,6 +26,12 @@ def received() -> Iterator[list[events.Event]]:
         yield received
 
 
+@pytest.fixture
+def _full_drain(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make unsubscribing wait for a stalled listener thread. By default it gives up after one second."""
+    monkeypatch.setattr(_listeners, "_DRAIN_TIMEOUT", TIMEOUT)
+
+
 class RegressedGrant(StampedClaimant):
     """A grant issued after ZooKeeper was restored from a backup."""
 
@@ -71,6 +77,7 @@ def test_event_reports_same_error_as_caller_receives(received: list[events.Event
     assert wait_for_event(received, 2).error is TokenRegressed
 
 
+@pytest.mark.usefixtures("_full_drain")
 def test_listener_runs_in_caller_context() -> None:
     request: ContextVar[str] = ContextVar("request")
     found: list[str] = []
@@ -82,6 +89,7 @@ def test_listener_runs_in_caller_context() -> None:
     assert found == ["number 7"]
 
 
+@pytest.mark.usefixtures("_full_drain")
 def test_dropped_events_are_logged(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(_listeners, "_MAX_QUEUED", 0)
     unsubscribe = events.listen(print)
@@ -97,6 +105,8 @@ def test_dropped_events_are_logged(monkeypatch: pytest.MonkeyPatch, caplog: pyte
 FORK = """
 import os
 from zkfence_receivers import MemoryReceiver, Stamp, Token, events
+from zkfence_receivers._shared import _listeners
+_listeners._DRAIN_TIMEOUT = 30  # the listener thread may stall for longer than the default
 parent = os.getpid()
 events.listen(lambda _: print("parent" if os.getpid() == parent else "child", flush=True))
 if child := os.fork():

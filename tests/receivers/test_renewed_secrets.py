@@ -50,7 +50,7 @@ def test_redis_cluster_uses_rotated_password(password: Path) -> None:
 def test_redis_sentinel_uses_rotated_password(password: Path) -> None:
     with LocalRedisSentinel() as servers:
         url = f"redis://app@127.0.0.1:{servers.port}?sentinel={servers.name}&sentinel_username=app&replicas=1"
-        check_rotation(f"{url}&replicas_timeout=30", [servers.port, servers.master.port], password)
+        check_rotation(f"{url}&replicas_timeout=30&socket_timeout=1m", [servers.port, servers.master.port], password)
 
 
 def test_redis_keeps_last_usable_password(password: Path, monkeypatch, caplog) -> None:

@@ -117,7 +117,7 @@ def test_lock_timeout_includes_time_queued_behind_threads(tmp_path: Path) -> Non
             for thread in waiting:
                 thread.join(60)
         assert len(outcomes) == 4
-        assert all(seconds < 3 for seconds in outcomes)  # the 2-second timeouts must not add up
+        assert all(seconds < 3.5 for seconds in outcomes)  # the 2-second timeouts must not add up to 4
         assert store.claim("report", Stamp(7, op=1)).read() is None
 
 

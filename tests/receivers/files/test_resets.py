@@ -124,7 +124,8 @@ def test_store_of_another_user_is_rejected_with_chown_hint(tmp_path: Path, mode:
     root = tmp_path / "store"
     FileReceiver(root).close()
     for folder in (tmp_path.parent.parent, tmp_path.parent, tmp_path):
-        folder.chmod(0o755)
+        if not (current := folder.stat().st_mode) & 0o001:  # leave shared directories such as /dev/shm unchanged
+            folder.chmod(current | 0o055)
     root.chmod(mode)
     run = subprocess.run(
         [sys.executable, "-c", AS_NOBODY, str(root)], capture_output=True, text=True, timeout=60, check=False

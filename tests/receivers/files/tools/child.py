@@ -49,12 +49,10 @@ def _hold_lock_in_thread(store: FileReceiver, resource: str) -> None:
 def fork_with_a_lock(root: str, resource: str) -> None:
     store = FileReceiver(root)
     _hold_lock_in_thread(store, resource)
-    child = os.fork()
-    if child == 0:
+    if os.fork() == 0:
+        print(os.getpid(), flush=True)  # only now have the fork handlers closed the inherited lock file
         # Redirect stdout, so that the test's pipe reaches EOF when this child's parent exits.
         os.dup2(os.open(os.devnull, os.O_RDWR), 1)
-        signal.pause()
-    print(child, flush=True)
     signal.pause()
 
 
