@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -194,28 +193,22 @@ class TestLostResponses:
         assert store.mark("old") is not None
 
 
-def test_timeout_is_not_retried(store: MemoryReceiver) -> None:
+def test_timeout_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     """A retry would double the caller's timeout."""
-    received, resume = list[object](), threading.Event()
-
-    class Hanging(MemoryReceiver):
-        def perform(self, request: Request) -> Reply:
-            received.append(request)
-            resume.wait(60)
-            return store.perform(request)
-
-        def size(self, resource: str) -> int | None:
-            received.append(resource)
-            resume.wait(60)
-            return store.size(resource)
-
-    with serving(gateway(Hanging())) as url, HttpReceiver(url, timeout=0.5) as receiver:
-        with pytest.raises(OutcomeUnknown):
-            receiver.apply_stamped("r", b"data", SENT)
-        with pytest.raises(StoreFailed):
-            receiver.size("r")
-        resume.set()
-    assert len(received) == 2
+    with socket.create_server(("127.0.0.1", 0)) as listener:  # queues the requests and never responds
+        with HttpReceiver(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=0.5) as receiver:
+            monkeypatch.setattr(receiver, "mark", lambda _: None)  # size() looks up the mark first
+            with pytest.raises(OutcomeUnknown):
+                receiver.apply_stamped("r", b"data", SENT)
+            with pytest.raises(StoreFailed):
+                receiver.size("r")
+        methods = []
+        listener.setblocking(False)
+        with suppress(BlockingIOError):
+            while True:
+                with listener.accept()[0] as connection:
+                    methods.append(connection.recv(1 << 16).partition(b" ")[0])
+    assert methods == [b"PUT", b"HEAD"]
 
 
 def test_connection_pool_is_lock_free(receiver: HttpReceiver, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -227,10 +227,19 @@ def test_interrupted_request_leaves_no_unread_response(server: LocalRedis, direc
         store = RedisReceiver(client)
         handle = store.claim("r", stamp(7))
         handle.write(b"data")
+        timer = threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGUSR1))
+        connection = client.connection_pool.get_connection()
+        read = connection.read_response
+
+        def read_until_interrupted(**options: bool) -> object:
+            connection.read_response = read
+            timer.start()  # the signal must not arrive before the request is sent
+            return read(**options)
+
+        connection.read_response = read_until_interrupted
+        client.connection_pool.release(connection)
         previous = signal.signal(signal.SIGUSR1, interrupt)
         server.pause()
-        timer = threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGUSR1))
-        timer.start()
         try:
             with pytest.raises(Interrupt):
                 handle.read()
@@ -462,14 +471,11 @@ def test_busy_server_raises_store_failed(server: LocalRedis, direct: redis.Redis
 
 
 def test_loading_server_raises_store_failed() -> None:
-    # While loading, Redis serves clients after every 2 MB. Loading this dataset takes about one second.
-    with LocalRedis() as server:
+    # While loading, Redis serves clients after every key. Loading takes a minute unless the delay is removed.
+    with LocalRedis(config={"loading-process-events-interval-bytes": 1024}) as server:
         with server.client() as client:
             RedisReceiver(client).claim("r", stamp(7)).write(b"data")
-            with client.pipeline(transaction=False) as pipe:
-                for number in range(40):
-                    pipe.set(f"filler-{number}", os.urandom(500_000))
-                pipe.execute()
+            client.mset({f"filler-{number}": os.urandom(1024) for number in range(2400)})
             client.config_set("key-load-delay", 25_000)  # microseconds per key
             client.config_rewrite()
             client.bgrewriteaof()
@@ -486,6 +492,7 @@ def test_loading_server_raises_store_failed() -> None:
                 return "still loading" in str(caught.value)
 
             eventually(loading, "the server loads")
+            client.config_set("key-load-delay", 0)
             starting.join(60)
             assert store.claim("r", stamp(7, op=4)).read() == b"data"
 

@@ -140,13 +140,14 @@ def test_routine_aof_rewrite_is_accepted(client: redis.Redis) -> None:
     client.bgrewriteaof()
     eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 0, "no rewrite goes on")
     client.mset({f"filler-{number}": "x" for number in range(10)})
-    client.config_set("rdb-key-save-delay", 100_000)  # microseconds per key, slow enough to observe the rewrite
+    client.config_set("rdb-key-save-delay", 10_000_000)  # microseconds per key, so that the rewrite outlasts the test
     try:
         client.bgrewriteaof()
         eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 1, "a rewrite goes on")
         assert store.check() == "verified"
     finally:
         client.config_set("rdb-key-save-delay", 0)
+        client.config_set("appendonly", "no")  # terminates the slow AOF rewrite process
 
 
 def test_asserted_durability_skips_verification(client: redis.Redis) -> None:

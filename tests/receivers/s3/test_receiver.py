@@ -17,6 +17,7 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.tools.waiting import TIMEOUT
 from zkfence_receivers import (
     InvalidName,
     MarkCorrupt,
@@ -299,9 +300,12 @@ def test_reset_lowers_mark_and_is_logged(bucket: Bucket) -> None:
 
 
 def test_highest_token_wins_among_concurrent_writers(moto: Bucket) -> None:
+    # moto serves one request at a time, so on a busy machine the writers can exceed the default timeout.
+    store = moto.receiver(durability="asserted", timeout=2 * TIMEOUT)
+
     def write(token: int) -> bool:
         try:
-            return not moto.store.apply_stamped("r", b"%d" % token, stamp(token)).duplicate
+            return not store.apply_stamped("r", b"%d" % token, stamp(token)).duplicate
         except StaleToken:
             return False
 
