@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -121,7 +122,9 @@ def test_clock_skew_warns(zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.M
     now = time.time
     monkeypatch.setattr(time, "time", lambda: now() - 7200)
     report = check("--zk", zkfence_ensemble.hosts)
-    assert (report.status, "warning the local clock is 7200 s behind" in report.describe("clocks")) == (0, True)
+    (skew,) = re.findall(r"warning the local clock is (\d+) s behind", report.describe("clocks"))
+    assert report.status == 0
+    assert int(skew) == pytest.approx(7200, abs=30)  # the estimate is off by up to half of the round trip
 
 
 def test_unreachable_server_is_only_warning_if_others_respond(
@@ -163,7 +166,8 @@ def test_server_reachable_on_one_of_its_addresses_is_healthy(
     assert "1 of 1 servers" in report.describe("quorum")
 
 
-def test_check_fails_without_quorum() -> None:
+def test_check_fails_without_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zkfence.testing._node._PROBE_TIMEOUT", 5.0)  # a slow server must not appear to have no role
     with LocalEnsemble(2) as ensemble:
         hanging = ensemble.leader()
         (left,) = ensemble.followers()
@@ -193,8 +197,13 @@ def test_check_warns_near_server_connection_limit(another_ensemble: LocalEnsembl
     with ExitStack() as clients:
         for _ in range(8):
             clients.enter_context(zkfence.connect(hosts, session_timeout=30))
-        report = check("--zk", hosts)
-    assert (report.status, "warning this host uses 8 of 10" in report.describe("connections")) == (0, True)
+
+        def warns() -> bool:
+            report = check("--zk", hosts)
+            assert report.status == 0
+            return "warning this host uses 8 of 10" in report.describe("connections")
+
+        eventually(warns, "the server lists only the open connections")  # it removes closed ones asynchronously
 
     settings = node.folder / "zoo.cfg"
     settings.write_text(settings.read_text().replace("whitelist=*", "whitelist=srvr,envi"))

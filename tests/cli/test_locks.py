@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import shlex
+import time
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 from click.testing import Result
@@ -77,7 +79,8 @@ def test_watch_exits_on_ctrl_c(run: Run, grant: Grant, monkeypatch: pytest.Monke
         if len(pauses) == 3:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(_locks.time, "sleep", pause)
+    # Replace it for this module only, because closing the client also sleeps while log records are pending.
+    monkeypatch.setattr(_locks, "time", SimpleNamespace(sleep=pause, monotonic=time.monotonic, time=time.time))
     result = run("list --watch")
     assert result.exit_code == 0
     assert "report 7" in result.stdout

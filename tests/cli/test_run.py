@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import select
 import signal
 import subprocess
@@ -75,6 +76,13 @@ class Run:
             (Path("/proc") / str(self.process.pid) / "task" / str(self.process.pid) / "children").read_text().split()
         )
         return int(pid)
+
+    def wait_for_forwarded_signals(self) -> None:
+        """Wait until the supervisor has queued the standard signals below SIGWINCH that were sent to it."""
+        supervisor = self.supervisor()
+        os.kill(supervisor, signal.SIGWINCH)  # harmless; the supervisor takes signals one at a time, lowest first
+        status = Path(f"/proc/{supervisor}/status")
+        eventually(lambda: re.search(r"ShdPnd:\s+0+\n", status.read_text()), "no signal is pending")
 
     def is_stopped(self) -> bool:
         return "(stopped)" in Path(f"/proc/{self.process.pid}/status").read_text()
@@ -442,6 +450,7 @@ def test_suspended_waiter_does_not_run_command_or_block_queue(start, lock):
         eventually(lambda: len(lock.contenders()) == 2, "the run is queued")
         run.process.send_signal(signal.SIGTSTP)
         eventually(run.is_stopped, "the job is stopped")
+        run.wait_for_forwarded_signals()
     with lock.acquire(timeout=TIMEOUT) as other_grant:
         run.process.send_signal(signal.SIGCONT)
     assert int(run.line()) > other_grant.token
@@ -499,6 +508,7 @@ def test_hold_at_least_option_preserves_exit_status(ended_by, start, lock, zkfen
     if ended_by == "signal":
         with pytest.raises(LockTimeout):
             lock.acquire(timeout=0.5)
+        eventually(lambda: len(lock.contenders()) == 1, "the waiter that timed out has left the queue")
         run.process.terminate()
     elif ended_by == "loss":
         zkfence_zk.delete(lock.holder().path)

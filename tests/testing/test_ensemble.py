@@ -23,10 +23,17 @@ def one_node() -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
+@pytest.fixture
+def patient_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `role` wait longer, because it returns ``None`` for a server that is merely slow."""
+    monkeypatch.setattr("zkfence.testing._node._PROBE_TIMEOUT", 5.0)
+
+
 def follows(node: LocalNode) -> bool:
     return wait_until(lambda: node.role() == "follower", timeout=60.0)
 
 
+@pytest.mark.usefixtures("patient_probes")
 def test_single_server_runs_standalone(one_node: LocalEnsemble) -> None:
     [node] = one_node.nodes
     assert node.role() == "standalone"
@@ -38,6 +45,7 @@ def test_single_server_runs_standalone(one_node: LocalEnsemble) -> None:
         assert zk.get("/served")[0] == b"yes"
 
 
+@pytest.mark.usefixtures("patient_probes")
 def test_start_waits_for_leader_and_followers(three_nodes: LocalEnsemble) -> None:
     # This is the first test to use the ensemble, so only start() has waited for it.
     assert sorted(str(node.role()) for node in three_nodes.nodes) == ["follower", "follower", "leader"]
@@ -85,6 +93,7 @@ def test_killed_leader_is_replaced_and_rejoins_as_follower(ensemble3: LocalEnsem
         assert {"before", "after"} <= set(zk.get_children("/"))
 
 
+@pytest.mark.usefixtures("patient_probes")
 def test_resumed_old_leader_is_not_reported_as_leader(ensemble3: LocalEnsemble) -> None:
     old = ensemble3.leader()
     old.pause()
@@ -102,13 +111,17 @@ def test_session_survives_election(ensemble3: LocalEnsemble) -> None:
     with ensemble3.client(session_timeout=20.0) as zk:
         zk.create("/survivor", ephemeral=True)
         before = zk.client_id
+        states: list[str] = []
+        zk.add_listener(states.append)
         ensemble3.leader().kill()
         ensemble3.wait_for_quorum()
-        assert wait_until(lambda: zk.connected, timeout=18.0)
+        # `zk.connected` stays true until the client notices the disconnection.
+        assert wait_until(lambda: states[-1:] == ["CONNECTED"], timeout=18.0)
         assert zk.client_id == before
         assert zk.exists("/survivor")
 
 
+@pytest.mark.usefixtures("patient_probes")
 def test_no_quorum_without_majority(ensemble3: LocalEnsemble) -> None:
     killed, paused, left = ensemble3.nodes
     killed.kill()

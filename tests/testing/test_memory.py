@@ -191,10 +191,12 @@ def test_expire_rejects_client_without_session(zkfence_memory: MemoryZooKeeper) 
 def test_outage_expires_only_sessions_that_do_not_reconnect(
     zkfence_memory: MemoryZooKeeper, zk: zkfence.Client, closed_address: str
 ) -> None:
-    with FencedLock(zk, "a") as grant, zkfence_memory.client(session_timeout=0.5) as lost:
+    with FencedLock(zk, "a") as grant, zkfence_memory.client() as lost:
         lost.create("/lost", ephemeral=True)
+        session = zkfence_memory._session(lost)
         lost.set_hosts(closed_address)
         zkfence_memory.stop()
+        session.timeout = 500  # milliseconds; shortened only now, so that it cannot expire during the setup
         zkfence_memory.start()
         eventually(lambda: zk.connected and not zk.retry(zk.exists, "/lost"), "its session ends")
         grant.check()

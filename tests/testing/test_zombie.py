@@ -16,6 +16,7 @@ import pytest
 from kazoo.client import KazooClient
 
 import zkfence
+from tests.tools.waiting import eventually_raises
 from zkfence.testing import LocalEnsemble, Zombie, ZombieError, holding, waiting
 from zkfence_receivers.testing._signals import _thread_states, has_exited
 from zkfence_receivers.testing._wait import wait_until
@@ -99,12 +100,13 @@ def test_holder_is_found_by_pid_and_successor_has_higher_token(
     start: Start, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     worker = start(LOCK_WORKER)
+    token = int(read_line(worker))  # a worker that is paused before it has the grant would queue again
     with Zombie(worker) as zombie:
         zombie.pause_past_session(zkfence_zk, holding(LOCK, namespace=zkfence_namespace))
         with zkfence.FencedLock(zkfence_zk, LOCK, namespace=zkfence_namespace) as grant:
             assert is_paused(worker.pid)
             zombie.resume()
-            assert 0 < int(read_line(worker)) < grant.token
+            assert 0 < token < grant.token
             assert read_line(worker) == "lost"
 
 
@@ -178,8 +180,10 @@ def test_expiry_timeout_raises_and_resumes_worker(
     sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     zkfence_zk.create(zkfence_namespace, ephemeral=True)  # owned by the test's session, so it never expires
-    with pytest.raises(ZombieError, match=r"after 0\.5 s"):
-        Zombie(sleeper).pause_past_session(zkfence_zk, zkfence_namespace, timeout=0.5)
+    zombie = Zombie(sleeper)
+    eventually_raises(
+        ZombieError, r"after 0\.5 s", lambda: zombie.pause_past_session(zkfence_zk, zkfence_namespace, timeout=0.5)
+    )
     assert not is_paused(sleeper.pid)
 
 
