@@ -232,21 +232,24 @@ class LockQueue:
         self.acquirers: list[Acquirer] = []
         self._current = threading.local()
         current = self._current
+        changing = threading.Lock()  # ensures that an acquirer with a pending event never counts as blocked
 
         class WatchedDriver(base):  # type: ignore[misc,valid-type]
             _acquirer: Acquirer | None = None
 
             def changed(self, path: str, *past_holder: PastHolder | None) -> None:
-                if self._acquirer is not None:
-                    self._acquirer.is_blocked = False  # clear it here, as the thread may wake up late
-                super().changed(path, *past_holder)
+                with changing:
+                    if self._acquirer is not None:
+                        self._acquirer.is_blocked = False  # clear it here, as the thread may wake up late
+                    super().changed(path, *past_holder)
 
             def _do(self, effect: Effect) -> Replies | set[str] | None:
                 acquirer: Acquirer | None = getattr(current, "acquirer", None)
                 if acquirer is None or not isinstance(effect, WaitChanged):
                     return super()._do(effect)  # type: ignore[no-any-return]
-                self._acquirer = acquirer
-                acquirer.is_blocked = True
+                with changing:
+                    self._acquirer = acquirer
+                    acquirer.is_blocked = not self._fired
                 try:
                     return super()._do(effect)  # type: ignore[no-any-return]
                 finally:

@@ -32,8 +32,13 @@ def test_free_lock_has_no_contenders(lock: FencedLock) -> None:
 
 
 def test_contenders_lists_holder_and_waiters_in_order(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
+    zk: zkfence.Client,
+    other_zk: zkfence.Client,
+    zkfence_namespace: str,
+    queue: LockQueue,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(_held_since, "_PUBLISH_DELAY", 3600.0)  # held_since would make two snapshots differ
     before = time.time()
     held = queue.enqueue(FencedLock(zk, "a", namespace=zkfence_namespace, info="nightly: é 🔒"))
     waiting = [queue.enqueue(FencedLock(client, "a", namespace=zkfence_namespace)) for client in (other_zk, zk)]

@@ -21,7 +21,7 @@ from kazoo.protocol.serialization import CheckVersion, Transaction
 from kazoo.security import make_acl
 
 import zkfence
-from tests.tools.proxy import CREATE2, MULTI, Proxy, of
+from tests.tools.proxy import CREATE2, MULTI, Fault, Proxy, of
 from tests.tools.waiting import Stopwatch, eventually
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, Grant, LockLost, LockTimeout, NotConnected
 from zkfence._client import _session_timeout
@@ -351,7 +351,7 @@ def test_deadline_ignores_wall_clock(lock: FencedLock, monkeypatch: pytest.Monke
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="this platform has no clock that counts suspend")
 def test_clock_includes_suspend_time() -> None:
-    assert abs(_lease.now() - time.clock_gettime(time.CLOCK_BOOTTIME)) < 1
+    assert _lease.now() <= time.clock_gettime(time.CLOCK_BOOTTIME) <= _lease.now()
 
 
 # --- heartbeats ---
@@ -366,8 +366,8 @@ def test_locks_in_one_session_share_heartbeat(
     for number in range(10):
         grants.append(FencedLock(client, f"x{number}", namespace=zkfence_namespace).acquire())
         grants.append(FencedReadLock(client, f"r{number}", namespace=zkfence_namespace).acquire())
+    began = _lease.now()  # before the last write, from which the heartbeats are scheduled
     grants.append(FencedSemaphore(client, "s", permits=2, namespace=zkfence_namespace).acquire())
-    began = _lease.now()
     already = len(spy.sent_at)
     eventually(lambda: len(spy.sent_at) >= already + 3, "heartbeats are sent")
     assert _lease.now() - began > 3 * 4.0 / 6 * 0.7, "the locks share one heartbeat"
@@ -454,7 +454,15 @@ def test_reconnect_triggers_immediate_heartbeat(
     client = connect(session_timeout=60.0)
     spy = RequestSpy(client, monkeypatch)
     with FencedLock(client, "a", namespace=zkfence_namespace).acquire() as grant:
-        advance_clock(Session.of(client), monkeypatch, 11.0)
+        session = Session.of(client)
+        connected = session._lease.connected
+
+        def connected_later(disconnected_at: float, connected_at: float) -> None:
+            # If the heartbeat were due any earlier, it could be sent before the reconnect.
+            connected(disconnected_at + 11.0, connected_at + 11.0)
+            advance_clock(session, monkeypatch, 11.0)
+
+        monkeypatch.setattr(session._lease, "connected", connected_later)
         break_connection(client)
         eventually(lambda: len(spy.sent_at) >= 1, "a heartbeat is sent ahead of schedule")
         eventually(lambda: grant.remaining() > 55, "the lease is renewed")
@@ -533,7 +541,8 @@ def test_unanswered_heartbeat_is_not_resent(zkfence_ensemble: LocalEnsemble, zkf
         zkfence.connect(proxy.address, session_timeout=1.5) as client,
     ):
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire()
-        held = proxy.hold_reply(of(MULTI))
+        # Trigger on the request, because the client may disconnect before a slow server responds.
+        held = proxy._add(Fault(of(MULTI), at_reply=False, cuts=False, act=proxy.to_client.hold))
         assert held.done.wait(60)
         sent = proxy.requests[MULTI]
         assert grant.lost.wait(60)
@@ -569,8 +578,12 @@ def test_closed_client_leaks_no_thread_or_session(zkfence_ensemble: LocalEnsembl
     client.close()
     eventually(lambda: threading.active_count() <= threads, "no thread is left")
     del client, lock, grant
-    gc.collect()
-    assert session() is None
+
+    def is_collected() -> bool:
+        gc.collect()
+        return session() is None
+
+    eventually(is_collected, "the session is freed")  # the count can also drop because unrelated threads exit
 
 
 def test_process_exits_while_holding_and_waiting(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:

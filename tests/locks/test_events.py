@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import threading
 from collections.abc import Iterator
 
@@ -99,7 +100,7 @@ def test_blocking_or_failing_listener_is_isolated(
     finally:
         unblocked.set()
         end()
-    assert "a bad listener" in caplog.text
+    eventually(lambda: "a bad listener" in caplog.text, "the failure is logged")
 
 
 def test_events_are_not_tracked_without_listeners(zk: zkfence.Client) -> None:
@@ -116,6 +117,5 @@ def test_long_wait_is_logged(
     with zkfence.FencedLock(zk, "slow") as grant:
         pass
 
-    assert [text for text in caplog.messages if "granted after" in text] == [
-        f"lock 'slow', token {grant.token.dotted} was granted after 0 s"
-    ]
+    (message,) = [text for text in caplog.messages if "granted after" in text]
+    assert re.fullmatch(rf"lock 'slow', token {re.escape(grant.token.dotted)} was granted after \d+ s", message)

@@ -247,8 +247,9 @@ def run_after_create(faults: Faults, act: Callable[[], None], *, round_trip: int
 
 @pytest.mark.parametrize("successor", [False, True])
 def test_lock_is_not_granted_if_only_child_belongs_to_other_client(
-    lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, successor: bool
-) -> None:
+    lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, queue: LockQueue,
+    successor: bool,
+) -> None:  # fmt: skip
     """The contender's node is deleted before the queue is read, so the only remaining child is its successor's."""
     lock.acquire().release()
     force_slow_path(lock)
@@ -262,10 +263,12 @@ def test_lock_is_not_granted_if_only_child_belongs_to_other_client(
 
     run_after_create(faults, act)
     if successor:
-        with pytest.raises(LockTimeout):
-            lock.acquire(timeout=0.5)
+        waiter = queue.enqueue(lock)
+        queue.settle()
+        assert not waiter.granted
         grants[0].check()
         grants[0].release()
+        waiter.release()
     else:
         with lock.acquire(timeout=60) as grant:
             assert nodes.contenders("a") == [grant.path]
@@ -497,8 +500,9 @@ def test_cancelled_waiter_does_not_advance_watermark(long_queue, zk, other_zk, z
 
 @pytest.mark.parametrize("kind", ["reader", "semaphore"])
 def test_shared_holders_write_no_watermark(
-    zk: zkfence.Client, zkfence_namespace: str, kind: str, sent: list[Operation], queue: LockQueue
+    zk: zkfence.Client, zkfence_namespace: str, kind: str, sent: list[Operation], queue: LockQueue, monkeypatch
 ) -> None:
+    monkeypatch.setattr(_held_since, "_PUBLISH_DELAY", 3600.0)  # writing held_since also sends SetData
     if kind == "reader":
         lock: Any = FencedReadLock(zk, "a", namespace=zkfence_namespace)
     else:
@@ -530,6 +534,7 @@ def test_malformed_or_old_watermark_never_grants_lock(
         assert lock.try_acquire() is None
         with pytest.raises(LockTimeout):
             lock.acquire(timeout=0.02)
+        other_zk.exists("/")  # the attempt's create may still be in flight
         eventually(lambda: len(nodes.contenders("a")) == QUEUE_LENGTH - len(tokens), "the failed attempts have left")
         waiting = nodes.contenders("a")
         zk.delete(waiting[5])  # this waiter requeues, and its successor loses its predecessor

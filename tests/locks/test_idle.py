@@ -87,9 +87,9 @@ def test_lease_after_reconnect_starts_at_successful_connection_attempt(zkfence_e
         try:
             proxy.refuse()
             eventually(lambda: not client.connected, "the connection is lost")
-            time.sleep(0.6)  # duration of the outage
-            healed_at = now()
-            with Stopwatch() as watch:
+            with Stopwatch() as watch:  # a stall can delay an attempt from the outage until after the recovery
+                time.sleep(0.6)  # duration of the outage
+                healed_at = now()
                 proxy.heal()
                 with lock.acquire(timeout=TIMEOUT) as grant:
                     assert grant.remaining() + now() > healed_at + 30.0 * 0.99 - 0.3 - watch.stall_time

@@ -13,12 +13,12 @@ import pytest
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, LockTimeout
-from zkfence._core._operations import Create
+from zkfence._core._operations import Create, Effect, WaitChanged
 from zkfence._locks._lock_base import current_owner
 from zkfence._session import _driver
 from zkfence._session._kazoo import BatchResponse
 
-from .conftest import LockQueue, Nodes
+from .conftest import Faults, LockQueue, Nodes
 
 
 def raise_once(function: Callable[..., Any], error: BaseException) -> Callable[..., Any]:
@@ -159,14 +159,20 @@ def test_interrupt_before_acquire_returns_discards_grant(
 
 @pytest.mark.parametrize("step", ["keep_alive", "unsubscribe"])
 def test_interrupted_waiter_is_unregistered(
-    lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, step: str
+    lock: FencedLock, other: FencedLock, faults: Faults, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """A leaked waiter would keep the session's heartbeat running indefinitely."""
     session = lock._session
+
+    def cancel_wait(effect: Effect) -> None:  # a short timeout could expire before the wait begins
+        if isinstance(effect, WaitChanged):
+            lock.cancel()
+
+    faults.before = cancel_wait
     with other.acquire():
         monkeypatch.setattr(session, step, raise_once(getattr(session, step), KeyboardInterrupt()))
         with pytest.raises(KeyboardInterrupt):
-            lock.acquire(timeout=0.1)
+            lock.acquire(timeout=60)
     eventually(lambda: not session.in_use, "the session is idle")
 
 

@@ -14,7 +14,7 @@ from kazoo.client import KazooClient
 import zkfence
 from tests.tools.holders import Holders
 from tests.tools.proxy import Proxy
-from tests.tools.waiting import TIMEOUT, eventually
+from tests.tools.waiting import TIMEOUT, eventually, eventually_raises
 from zkfence import FencedLock, FencedLocks, LockLost, LockTimeout, WouldDeadlock
 from zkfence._locks import _grant
 from zkfence.testing import LocalEnsemble
@@ -72,9 +72,9 @@ def test_timeout_names_busy_lock_and_releases_others(
     locks: FencedLocks, other: FencedLock, other_b: FencedLock
 ) -> None:
     with other_b:
-        with pytest.raises(LockTimeout, match=r"'b' was not free within 2 s: held by process \d+") as caught:
-            locks.acquire(timeout=2.0)
-        assert caught.value.timeout == 2.0
+        message = r"'b' was not free within 2 s: held by process \d+"
+        error = eventually_raises(LockTimeout, message, lambda: locks.acquire(timeout=2.0))
+        assert error.timeout == 2.0
         free = other.try_acquire()
         assert free is not None
         free.release()

@@ -66,13 +66,14 @@ def test_held_locks_are_cleared_before_expiry_wakes_waiters(
 ) -> None:
     """A thread that wakes up and reacquires its lock must not get a spurious `WouldDeadlock`."""
     grant = lock.acquire()
+    lost = grant.lost  # created on first use, which must not race with the expiry
     session, held = lock._session, lock._held
     found: list[object] = []
 
     class Waiter:
         def changed(self, path: str, past_holder: PastHolder | None) -> None:
             if session.session_id is None:
-                found.append((held.any, dict(held._by_owner), grant.lost.is_set()))
+                found.append((held.any, dict(held._by_owner), lost.is_set()))
 
     waiter = Waiter()
     session.subscribe("", waiter)
