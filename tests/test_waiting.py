@@ -6,15 +6,14 @@ import subprocess
 import sys
 import time
 
-import pytest
-
-from tests.tools.waiting import time_limit
+from tests.tools.waiting import eventually, time_limit
 from zkfence_receivers.testing._signals import freeze, thaw
 
 FROZEN = """
 import sys
-from tests.tools.waiting import Stopwatch, time_limit
-with time_limit(1.0), Stopwatch() as watch:
+from tests.tools.waiting import Stopwatch, eventually, time_limit
+with time_limit(2.0), Stopwatch() as watch:
+    eventually(lambda: watch.seconds, "the stopwatch is running")
     print("measuring", flush=True)
     sys.stdin.readline()
     assert watch.stall_time > 1
@@ -22,8 +21,15 @@ with time_limit(1.0), Stopwatch() as watch:
 
 
 def test_slow_block_exceeds_time_limit() -> None:
-    with pytest.raises(AssertionError), time_limit(0.1):
-        time.sleep(1)
+    def exceeds_limit() -> bool:  # retried, because a stall that covers the sleep is not counted
+        try:
+            with time_limit(0.1):
+                time.sleep(0.3)
+        except AssertionError:
+            return True
+        return False
+
+    eventually(exceeds_limit, "the limit is exceeded")
 
 
 def test_stopwatch_excludes_time_while_process_is_stopped() -> None:

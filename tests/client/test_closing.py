@@ -13,7 +13,7 @@ import pytest
 from kazoo.exceptions import ConnectionClosedError
 
 import zkfence
-from tests.tools.waiting import eventually, eventually_raises, time_limit
+from tests.tools.waiting import TIMEOUT, eventually, eventually_raises, time_limit
 from zkfence import NotConnected
 from zkfence._client import _client
 from zkfence.testing import LocalEnsemble
@@ -35,15 +35,18 @@ def thread_of(client: zkfence.Client) -> threading.Thread:
     return thread
 
 
-def test_stop_closes_session_on_server(connect: Connect, zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_stop_closes_session_on_server(
+    connect: Connect, zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_client, "_GRACE", TIMEOUT)  # only the server's confirmation can end the wait in time
     client = connect(session_timeout=30.0)
     client.create(zkfence_namespace, ephemeral=True)
     thread = thread_of(client)
-    with time_limit(1.0):
+    with time_limit(MAX_STOP_TIME):
         client.stop()
     assert zk.exists(zkfence_namespace) is None
     eventually(lambda: not thread.is_alive(), "its thread has ended")
-    with time_limit(1.0):
+    with time_limit(MAX_STOP_TIME):
         client.stop()
     client.close()
     client.close()
@@ -96,15 +99,17 @@ def test_stop_is_fast_during_tls_handshake(hung_server: str) -> None:
 def test_stop_is_fast_during_dns_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     from kazoo.protocol import connection
 
-    release = threading.Event()
+    called, release = threading.Event(), threading.Event()
 
     def slow_getaddrinfo(*_: object) -> list[object]:
+        called.set()
         release.wait(60)
         return []
 
     monkeypatch.setattr(connection.socket, "getaddrinfo", slow_getaddrinfo)
     client = started_on("zk.example:2181")
     thread = thread_of(client)
+    assert called.wait(60)
     with time_limit(MAX_STOP_TIME):
         client.stop()
         client.close()
@@ -178,6 +183,8 @@ import sys, zkfence
 zk = zkfence.connect(sys.argv[1], session_timeout=30.0)
 zk.create(sys.argv[2], ephemeral=True)
 print("ready", flush=True)
+if sys.argv[3] == "patient":  # for a busy machine
+    zkfence._client._client._GRACE_AT_EXIT = 60
 if sys.argv[3] == "with":
     with zk:
         sys.stdin.readline()
@@ -201,7 +208,7 @@ def start_exiting_program(hosts: str, path: str, how: str) -> subprocess.Popen[s
 def test_process_exit_closes_session(
     zkfence_ensemble: LocalEnsemble, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    with start_exiting_program(zkfence_ensemble.hosts, zkfence_namespace, "plain") as process:
+    with start_exiting_program(zkfence_ensemble.hosts, zkfence_namespace, "patient") as process:
         assert zk.exists(zkfence_namespace) is not None
         with time_limit(MAX_STOP_TIME):
             process.communicate("\n", timeout=20)

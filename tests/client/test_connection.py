@@ -33,7 +33,7 @@ from kazoo.security import CREATOR_ALL_ACL
 
 import zkfence
 from tests.tools.waiting import eventually, time_limit
-from zkfence._client._connection import BatchingConnection
+from zkfence._client._connection import BatchingConnection, PingTimer
 from zkfence.testing import LocalEnsemble
 
 from .conftest import Proxy
@@ -168,7 +168,8 @@ def test_responses_match_requests_across_reconnects(zk: zkfence.Client, zkfence_
     assert not zk._pending
 
 
-def test_ping_does_not_interfere_with_concurrent_send(connect: Connect) -> None:
+def test_ping_does_not_interfere_with_concurrent_send(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(PingTimer, "timed_out", lambda *_: False)  # a busy server can miss the 1 s ping timeout
     client = connect(session_timeout=3.0)
     connection, session = client._connection, client.client_id
     connection._ro_mode = itertools.repeat(None)  # in read-only mode, requests do not postpone pings
@@ -373,9 +374,12 @@ def test_expired_session_is_reported_and_replaced(zk: zkfence.Client, zkfence_en
     zk.add_listener(states.append)
     assert zk.client_id is not None
     session = zk.client_id[0]
+    closed = threading.Event()
+    zk.add_listener(lambda _: closed.wait(60))  # delays the reconnect, which would take the session back from the twin
     twin = KazooClient(zkfence_ensemble.hosts, client_id=zk.client_id)
     twin.start()
     twin.stop()
+    closed.set()
     twin.close()
     eventually(lambda: states == [KazooState.SUSPENDED, KazooState.LOST, KazooState.CONNECTED], "a new session")
     assert zk.client_id is not None

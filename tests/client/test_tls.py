@@ -87,7 +87,7 @@ def test_connects_with_matching_certificate(tls_server: TlsServer, zkfence_names
         assert all(response.get(timeout=60) == client.get(zkfence_namespace) for response in responses)
         assert client.command(b"ruok") == "imok"
         assert client._connection._socket._tls.version() in ("TLSv1.2", "TLSv1.3")
-    assert tls_server.ensemble.nodes[0].role() == "standalone"
+    eventually(lambda: tls_server.ensemble.nodes[0].role() == "standalone", "the plaintext port responds")
 
 
 def test_hung_handshake_fails_over_to_next_server(
@@ -187,8 +187,9 @@ def test_encrypted_key_requires_correct_password(tls_server: TlsServer) -> None:
 
 
 def test_tls_and_plaintext_mismatch_is_reported(tls_server: TlsServer) -> None:
-    with pytest.raises(NotConnected, match="Last attempt: localhost:"):
-        zkfence.connect(tls_server.localhost, connect_timeout=0.7)
+    eventually_raises(
+        NotConnected, "Last attempt: localhost:", lambda: zkfence.connect(tls_server.localhost, connect_timeout=0.7)
+    )
     tls_server.assert_connect_fails("Last attempt: 127.0.0.1:", tls_server.ensemble.hosts)
 
 

@@ -61,6 +61,7 @@ async def test_setting_until_event_stops_waiting_for_leadership(
         await nodes.wait_for(2)
         stopping.set()
         assert await asyncio.wait_for(standing_by, 60) is None
+        await nodes.wait_for(1)  # a cancelled waiter's node is deleted in the background
         assert nodes.paths() == [grant.path]
 
 

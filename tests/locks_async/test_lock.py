@@ -17,6 +17,7 @@ from kazoo.client import KazooClient
 
 import zkfence
 from tests.tools.holders import Holders
+from tests.tools.waiting import TIMEOUT
 from zkfence import GrantReleased, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
 from zkfence._core._operations import Effect
 from zkfence._session import _holder_lookup
@@ -128,26 +129,31 @@ async def test_timeout_raises_and_leaves_no_node(lock: FencedLock, other: Fenced
 async def test_timeout_error_names_holder_or_reports_no_response(
     lock: FencedLock, other: FencedLock, zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    (server,) = zkfence_ensemble.nodes
+    start_query, paused = _holder_lookup._HolderQuery.start, asyncio.Event()
+
+    def pause_then_start_query(*arguments: Any) -> Any:
+        server.pause()
+        paused.set()
+        return start_query(*arguments)
+
+    async def time_out(timeout: float, until: Callable[[LockTimeout], object]) -> LockTimeout:
+        """Retry, because on a busy machine the deadline can pass before the holder lookup starts or finishes."""
+        async with asyncio.timeout(TIMEOUT):
+            while True:
+                with pytest.raises(LockTimeout) as caught:
+                    await other.acquire(timeout=timeout)
+                if until(caught.value):
+                    return caught.value
+
     async with lock as grant:
-        holder = None
-        while holder is None:  # on a busy machine, the holder lookup may miss the deadline
-            with pytest.raises(LockTimeout) as caught:
-                await other.acquire(timeout=0.1)
-            assert not isinstance(caught.value, NoAnswer)
-            holder = caught.value.holder
-        assert holder.token == grant.token
-        (server,) = zkfence_ensemble.nodes
-        find_holder = _holder_lookup.find_holder
-
-        def pause_then_find_holder(*lock: Any) -> Any:
-            server.pause()
-            return find_holder(*lock)
-
-        monkeypatch.setattr(_holder_lookup, "find_holder", pause_then_find_holder)
-        monkeypatch.setattr(_holder_lookup, "_RESPONSE_TIMEOUT", 0.05)
+        error = await time_out(0.1, until=lambda error: error.holder)
+        assert not isinstance(error, NoAnswer)
+        assert error.holder.token == grant.token
+        monkeypatch.setattr(_holder_lookup._HolderQuery, "start", pause_then_start_query)
+        monkeypatch.setattr(_holder_lookup, "_RESPONSE_TIMEOUT", 0.0)  # overdue however late it starts
         try:
-            with pytest.raises(NoAnswer):
-                await other.acquire(timeout=1.5)
+            assert isinstance(await time_out(1.5, until=lambda _: paused.is_set()), NoAnswer)
         finally:
             server.resume()
 

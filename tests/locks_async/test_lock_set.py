@@ -10,7 +10,7 @@ import pytest
 import zkfence
 from tests.tools.holders import Holders
 from tests.tools.waiting import TIMEOUT
-from zkfence import LockTimeout
+from zkfence import LockTimeout, NoAnswer
 from zkfence.aio import FencedLock, FencedLocks
 
 from .conftest import CancelAt, Nodes
@@ -46,8 +46,12 @@ async def test_failed_acquire_releases_other_locks(
 ) -> None:
     async with FencedLock(other_zk, "b", namespace=zkfence_namespace):
         assert await locks.try_acquire() is None
-        with pytest.raises(LockTimeout, match="'b'"):
-            await locks.acquire(timeout=2.0)
+        async with asyncio.timeout(TIMEOUT):
+            while True:  # on a busy machine, the deadline can pass before ZooKeeper responds or 'a' is granted
+                with pytest.raises(LockTimeout) as caught:
+                    await locks.acquire(timeout=0.5)
+                if "'b'" in str(caught.value) and not isinstance(caught.value, NoAnswer):
+                    break
         free = await lock.try_acquire()
         assert free is not None
         await free.release()

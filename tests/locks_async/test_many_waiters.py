@@ -268,7 +268,7 @@ async def test_requests_in_flight_stay_within_limit(
         monkeypatch.setattr(limit, "enter", watch)
         assert not any(await asyncio.gather(*(lock.try_acquire() for _ in range(100))))
     assert LIMIT / 2 < most <= LIMIT
-    assert limit._in_use == 0
+    await eventually(lambda: limit._in_use == 0, "all capacity is released")  # by kazoo's connection thread
 
 
 async def test_repeated_acquisition_leaks_no_resources(zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
