@@ -20,11 +20,16 @@ def opened():
 
 
 @pytest.fixture
-def open_store(bench, opened):
+def connect(bench, opened):
     def connect():
         opened.append(connection := bench.connect())
         return connection
 
+    return connect
+
+
+@pytest.fixture
+def open_store(bench, connect):
     return lambda **options: bench.open(connect, **{"idle_timeout": 60, "lock_timeout": 70, **options})
 
 
@@ -60,12 +65,12 @@ def test_connection_is_reused_for_requests_and_transactions(bench, open_store, o
     assert bench.numbers == []
 
 
-def test_queue_timeout_raises_store_busy_unless_nested(open_store, opened):
-    store = open_store(max_connections=1, idle_timeout=1, lock_timeout=2)
-    with ThreadPoolExecutor() as executor, store.transaction("a", Grant(7)) as connection:
+def test_queue_timeout_raises_store_busy_unless_nested(bench, connect, opened):
+    store = bench.open_with_short_lock_timeout(connect, max_connections=1)
+    with ThreadPoolExecutor() as executor, store.transaction("a", Grant(7)):
         store.claim("b", Grant(7))
         waiting = executor.submit(store.mark, "b")
-        eventually(lambda: connection.ping() or waiting.done(), "the request gives up")
+        eventually(waiting.done, "the request gives up")
     with pytest.raises(StoreBusy, match="max_connections"):
         waiting.result()
     assert [each.open for each in opened] == [True, False]

@@ -137,7 +137,7 @@ def test_marks_of_rejected_job_do_not_leak_into_next_commit(bench, error, joined
         with store.transaction("c", Grant(7), session):
             pass
         assert bench.sql("SELECT * FROM zkfence_resources WHERE resource < 'c'") == before
-        run(bench.open(lock_timeout=2, idle_timeout=1), "a", Grant(9))
+        run(bench.open_with_short_lock_timeout(), "a", Grant(9))
     engine.dispose()
 
 
@@ -165,14 +165,14 @@ def test_deadlock_on_begin_is_retried_and_releases_locks(bench, thread):
         assert select(other, f"SELECT GET_LOCK({named_lock}, 30) AND RELEASE_LOCK({named_lock})") == [1]
     waiting.result()
     assert tokens(store) == [7, 7]
-    run(bench.open(lock_timeout=2, idle_timeout=1), grants(8))
+    run(bench.open_with_short_lock_timeout(), grants(8))
 
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_jobs_on_adjacent_new_resources_do_not_block(bench, level):
     store = bench.open(lock_timeout=61, idle_timeout=60)
     with store.transaction(grants(7, "bd"), isolation_level=level):
-        run(bench.open(lock_timeout=2, idle_timeout=1), grants(7, "ace"), isolation_level=level)
+        run(bench.open_with_short_lock_timeout(), grants(7, "ace"), isolation_level=level)
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -195,7 +195,7 @@ def test_isolation_level_is_set_per_block(bench):
 
 
 def test_newer_job_is_blocked_after_commit_and_chain(bench):
-    successor = bench.open(idle_timeout=1, lock_timeout=2)
+    successor = bench.open_with_short_lock_timeout()
     store = bench.open(idle_timeout=60, lock_timeout=70)
     with pytest.raises(TransactionEnded), store.transaction(grants(7)) as connection:
         select(connection, "COMMIT AND CHAIN")

@@ -8,6 +8,7 @@ from typing import Any
 
 import pymysql
 import pytest
+from pymysql.constants import ER
 from pymysql.converters import conversions
 
 from tests.tools.lossy_proxy import Proxy
@@ -111,7 +112,11 @@ def test_killed_idle_connection_is_replaced(bench: Bench) -> None:
     for request in (handle.read, lambda: handle.write(b"more"), lambda: handle.transaction().__enter__()):
         for (number,) in bench.sql("SELECT id FROM information_schema.processlist WHERE db = DATABASE()"):
             if number != bench.connection.thread_id():
-                bench.sql(f"KILL {number}")
+                try:
+                    bench.sql(f"KILL {number}")
+                except pymysql.Error as error:  # A session that was killed earlier can be listed and then end.
+                    if error.args[0] != ER.NO_SUCH_THREAD:
+                        raise
         request()
 
 

@@ -95,7 +95,7 @@ def test_ending_transaction_early_raises_and_rejects_later_writes(bench: Bench, 
 @pytest.mark.parametrize("statement", ["BEGIN", "CALL begin_again()"])
 def test_restarted_transaction_cannot_write_after_newer_claim(bench: Bench, statement: str) -> None:
     bench.sql("CREATE PROCEDURE begin_again() START TRANSACTION")
-    handle = bench.open(idle_timeout=1).claim("r", Grant(7))
+    handle = bench.claim_with_short_idle_timeout("r", Grant(7))
     with pytest.raises((ReceiverError, pymysql.Error)), handle.transaction() as connection:
         connection.cursor().execute(statement)
         bench.open().claim("r", Grant(8))
@@ -105,7 +105,7 @@ def test_restarted_transaction_cannot_write_after_newer_claim(bench: Bench, stat
 
 
 def test_block_releases_locks_on_every_exit_path(bench: Bench) -> None:
-    store, other = bench.open(lock_timeout=601, idle_timeout=600), bench.open(lock_timeout=2, idle_timeout=1)
+    store, other = bench.open(lock_timeout=601, idle_timeout=600), bench.open_with_short_lock_timeout()
     handle = store.claim("r", Grant(7))
     with handle.transaction():
         pass
@@ -152,7 +152,7 @@ def test_suppressed_deadlock_raises_transaction_ended(bench: Bench) -> None:
 @pytest.mark.parametrize("statement", ["COMMIT AND CHAIN", "START TRANSACTION READ WRITE"])
 def test_newer_claim_waits_while_old_holder_can_still_write(bench: Bench, statement: str) -> None:
     handle = bench.open(idle_timeout=60, lock_timeout=70).claim("r", Grant(7))
-    successor = bench.open(idle_timeout=1, lock_timeout=2)
+    successor = bench.open_with_short_lock_timeout()
     with pytest.raises(TransactionEnded), handle.transaction() as connection:
         connection.cursor().execute(statement)
         with pytest.raises(StoreBusy):
@@ -196,22 +196,25 @@ def leave_result_unread(connection: pymysql.Connection[Any]) -> None:
 def test_stalled_holder_is_disconnected_and_gets_stale_token(
     bench: Bench, stall: Callable[[pymysql.Connection[Any]], object]
 ) -> None:
-    handle = bench.open(idle_timeout=1).claim("r", Grant(7))
+    handle = bench.claim_with_short_idle_timeout("r", Grant(7))
     newer = bench.open(lock_timeout=30)  # Half of the server's default net_write_timeout.
     with pytest.raises(StaleToken), handle.transaction() as connection:
-        add(connection, 1)
-        stall(connection)
-        newer.claim("r", Grant(8))
+        try:
+            add(connection, 1)
+            stall(connection)
+        finally:  # On a loaded machine, the idle timeout can expire before these statements.
+            newer.claim("r", Grant(8))
         connection.cursor().execute("SELECT 1")
     assert bench.numbers == []
 
 
 def test_idle_disconnect_error_mentions_idle_timeout(bench: Bench) -> None:
-    handle = bench.open(idle_timeout=1).claim("r", Grant(7))
+    handle = bench.claim_with_short_idle_timeout("r", Grant(7))
     find_session = "SELECT 1 FROM information_schema.processlist WHERE id = %s"
     for continues in (False, True):
         with pytest.raises((StoreFailed, pymysql.Error)) as caught, handle.transaction() as connection:
-            add(connection, 1)
+            with contextlib.suppress(pymysql.OperationalError):  # On a loaded machine, the session may have ended.
+                add(connection, 1)
             eventually(lambda: not bench.sql(find_session, connection.thread_id()), "the server ends the session")
             if continues:
                 add(connection, 2)

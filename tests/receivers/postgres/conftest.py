@@ -1,4 +1,4 @@
-"""Fixture that creates a per-test schema on the shared server."""
+"""Fixtures for the tests that use a per-test schema on the shared server."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from zkfence_receivers._postgres._settings import PostgresSettings
+from zkfence_receivers._postgres._steps import Statement
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.bench import Bench
@@ -16,3 +18,16 @@ from .tools.bench import Bench
 def bench(zkfence_postgres: LocalPostgres) -> Iterator[Bench]:
     with contextlib.closing(Bench(zkfence_postgres)) as bench:
         yield bench
+
+
+@pytest.fixture
+def long_timeouts_after_termination(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Apply a receiver's short timeouts only until it terminates a stalled holder, because the rest must succeed."""
+    terminate_stalled = PostgresSettings.terminate_stalled
+
+    def terminate_and_extend(settings: PostgresSettings, key: int) -> Statement:
+        statement = terminate_stalled(settings, key)
+        settings.lock_timeout, settings.idle_timeout = 70.0, 60.0
+        return statement
+
+    monkeypatch.setattr(PostgresSettings, "terminate_stalled", terminate_and_extend)

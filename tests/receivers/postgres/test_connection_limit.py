@@ -13,7 +13,7 @@ from psycopg_pool import ConnectionPool
 from zkfence_receivers import Stamp, StoreBusy, aio
 from zkfence_receivers.testing._wait import wait_until
 
-from .tools.bench import LOCK, Grant
+from .tools.bench import LOCK, Grant, long_timeouts
 
 
 def in_new_context(call, *arguments):
@@ -55,13 +55,13 @@ def test_task_burst_is_bounded_and_cancellation_frees_slots(bench):
 
 def test_queue_timeout_raises_store_busy_unless_nested(bench):
     store = bench.open(max_connections=1, lock_timeout=0.5, idle_timeout=0.4)
-    with store.transaction("outer", Grant(7)) as connection:
-        connection.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+    with long_timeouts(store), store.transaction("outer", Grant(7)):
         with store.transaction("inner", Grant(7)) as inner:
             bench.add(inner, 1)
         with pytest.raises(StoreBusy, match="max_connections"):
             in_new_context(store.claim, "other", Grant(7))
-    in_new_context(store.claim, "other", Grant(7))
+    with long_timeouts(store):
+        in_new_context(store.claim, "other", Grant(7))
     assert bench.rows == [1]
 
 

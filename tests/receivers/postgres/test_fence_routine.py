@@ -171,6 +171,7 @@ def test_server_terminates_idle_caller(bench: Bench) -> None:
     stalled.close()
 
 
+@pytest.mark.usefixtures("long_timeouts_after_termination")
 def test_next_claim_terminates_caller_stalled_in_copy(bench: Bench) -> None:
     stalled = bench.server.connect()
     fence(bench, "r", stamp(7), stalled)

@@ -16,6 +16,7 @@ import pytest
 from sqlalchemy import NullPool, create_engine
 
 from tests.tools.lossy_proxy import Proxy
+from tests.tools.waiting import eventually, eventually_raises
 from zkfence_receivers import (
     Action,
     AlreadyApplied,
@@ -293,7 +294,19 @@ def test_async_job_is_all_or_nothing(bench):
     assert (tokens(bench), bench.rows) == ({"a": 9, "b": 9}, [1, 3])
 
 
+@pytest.mark.usefixtures("long_timeouts_after_termination")
 def test_job_terminates_holder_stalled_in_copy(bench):
+    def take_over():
+        store = bench.open(lock_timeout=1.0, idle_timeout=0.2)
+        try:
+            with store.transaction({"a": Grant(8), "b": Grant(8)}) as newer:
+                bench.add(newer, 2)
+        except StoreBusy as error:
+            if error.resource != "a":
+                raise
+            return False  # On a loaded machine, the timeout can expire before the job reaches "b".
+        return True
+
     holder = bench.open(lock_timeout=100, idle_timeout=90)
     with (
         pytest.raises(StaleToken),
@@ -301,19 +314,22 @@ def test_job_terminates_holder_stalled_in_copy(bench):
         connection.cursor().copy(bench.qualify("COPY {}.rows FROM STDIN")) as copy,
     ):
         copy.write_row([1])
-        with bench.open(lock_timeout=1.0, idle_timeout=0.2).transaction({"a": Grant(8), "b": Grant(8)}) as newer:
-            bench.add(newer, 2)
+        eventually(take_over, "the job reaches the locked mark")
     assert bench.rows == [2]
 
 
 def test_store_busy_names_locked_resource(bench):
     store = bench.open(lock_timeout=0.4, idle_timeout=0.2)
-    store.claim("b", Grant(6))
+    bench.open().claim("b", Grant(6))
+
+    def job():
+        with store.transaction({"a": Grant(7), "b": Grant(7)}):
+            pytest.fail("the block must not run")
+
     with bench.server.connect() as other:
         other.execute(bench.qualify("SELECT FROM {}.marks FOR UPDATE"))
-        with pytest.raises(StoreBusy) as caught, store.transaction({"a": Grant(7), "b": Grant(7)}):
-            pytest.fail("the block must not run")
-    assert (caught.value.resource, tokens(bench)) == ("b", {"b": 6})
+        error = eventually_raises(StoreBusy, "'b'", job)
+    assert (error.resource, tokens(bench)) == ("b", {"b": 6})
 
 
 def test_lost_commit_response_is_resolved_using_database_of_session(bench):

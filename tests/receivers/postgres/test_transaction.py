@@ -42,7 +42,7 @@ from zkfence_receivers.endpoints import caller
 from zkfence_receivers.testing._signals import freeze
 from zkfence_receivers.words import Mode
 
-from .tools.bench import LOCK, Bench, Change, Grant
+from .tools.bench import LOCK, Bench, Change, Grant, long_timeouts
 
 LEVELS: list[Any] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 
@@ -394,7 +394,7 @@ def test_frozen_worker_does_not_block_next_holder(bench: Bench, how: str, lock_t
         assert worker.stdout.readline() == "in the block\n", worker.communicate()
         freeze(worker.pid)
         dsn_with_timeout = f"{bench.server.dsn} options='-c statement_timeout=1000'"  # Like a per-role setting.
-        newer = bench.open(dsn_with_timeout, lock_timeout=lock_timeout, idle_timeout=min(10.0, lock_timeout / 2))
+        newer = bench.open(dsn_with_timeout, lock_timeout=lock_timeout, idle_timeout=min(10.0, lock_timeout - 0.1))
         with newer.claim("r", Grant(8)).transaction(isolation_level=level) as conn:
             assert conn.execute("SHOW statement_timeout").fetchone() == ("1s",)
             bench.add(conn, 2)
@@ -456,19 +456,23 @@ def test_statement_timeout_raises_store_busy(bench: Bench) -> None:
 
 
 def test_delete_may_run_longer_than_lock_timeout(bench: Bench) -> None:
-    handle = bench.open(lock_timeout=1.0, idle_timeout=0.5).claim("r", Grant(7))
-    handle.write(b"data")
+    store = bench.open(lock_timeout=1.0, idle_timeout=0.5)
+    with long_timeouts(store):
+        handle = store.claim("r", Grant(7))
+        handle.write(b"data")
     bench.sql(
         "CREATE FUNCTION {}.slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1.5); RETURN old; END'"
     )
     bench.sql("CREATE TRIGGER slow BEFORE DELETE ON {}.data FOR EACH ROW EXECUTE FUNCTION {}.slow()")
-    assert handle.delete()
+    with long_timeouts(store, lock_timeout=1.0):
+        assert handle.delete()
 
 
 def test_locked_mark_row_raises_store_busy(bench: Bench) -> None:
     store = bench.open(lock_timeout=0.6, idle_timeout=0.5)
-    handle = store.claim("r", Grant(7))
-    handle.write(b"data")
+    with long_timeouts(store):
+        handle = store.claim("r", Grant(7))
+        handle.write(b"data")
     with bench.server.connect() as conn:
         conn.execute(bench.qualify("SELECT 1 FROM {}.marks FOR UPDATE"))
         for attempt in (lambda: handle.write(b"more"), handle.delete, lambda: store.claim("r", Grant(8))):
@@ -477,7 +481,8 @@ def test_locked_mark_row_raises_store_busy(bench: Bench) -> None:
         with pytest.raises(StoreBusy), handle.transaction():
             pytest.fail("the block must not run")
         assert handle.read() == b"data"
-    handle.write(b"more")
+    with long_timeouts(store):
+        handle.write(b"more")
 
 
 # User-supplied connections

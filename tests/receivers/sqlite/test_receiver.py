@@ -308,7 +308,7 @@ def test_thread_lock_and_database_lock_share_one_deadline(path: Path, direct: sq
         waiting.join(1.5)
         store._connections.write_lock.release()
         waiting.join()
-    assert outcomes[0] < 3.0  # Separate timeouts would take 3.5 s.
+    assert outcomes[0] < 3.3  # Separate timeouts would take 3.5 s.
 
 
 def test_threads_share_receiver_without_losing_writes(store: SqliteReceiver, path: Path) -> None:

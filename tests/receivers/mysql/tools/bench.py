@@ -9,7 +9,8 @@ from typing import Any
 
 import pymysql
 
-from zkfence_receivers import MySQLReceiver
+from zkfence_receivers import MySQLHandle, MySQLReceiver
+from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalMariaDB
 
 
@@ -42,6 +43,21 @@ class Bench:
         store = MySQLReceiver(database or self.url(), **options)
         self._open.append(store)
         return store
+
+    def open_with_short_lock_timeout(self, database: Any = None, **options: Any) -> MySQLReceiver:
+        """Open a receiver that waits 2 s for locks, without the shorter idle timeout that would end a slow block."""
+        store = self.open(database, lock_timeout=2, idle_timeout=1, **options)
+        store._requests._settings.idle_timeout = 60
+        return store
+
+    def claim_with_short_idle_timeout(self, resource: str, grant: Grant) -> MySQLHandle:
+        """Return a handle whose blocks may be idle for 1 s. The claim uses another connection, with a long timeout."""
+        store = self.open(idle_timeout=1)
+        settings = store._requests._settings
+        short, settings.idle_timeout = settings.idle_timeout, 60
+        handle = store.claim(resource, grant)
+        settings.idle_timeout = short
+        return handle
 
     def sql(self, statement: str, *parameters: object) -> Any:
         with self.connection.cursor() as cursor:

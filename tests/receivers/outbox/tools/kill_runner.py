@@ -85,6 +85,8 @@ for _ in range(int(KILLS)):
     children[index] = start(jobs[index])
 for worker in children[:2]:
     kill(worker)
+for order in ORDERS:  # The server may still be committing for a killed worker, so wait for the marks' row locks.
+    DATABASE.sql(f"UPDATE {DATABASE.marks} SET resource = resource WHERE resource = %s", order)
 wait_until(lambda: not DATABASE.count("sent IS NULL"))
 for last in children[2:]:
     kill(last)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import psycopg
@@ -86,6 +87,18 @@ class Bench:
 
     def wait_for_blocked_session(self) -> None:
         assert wait_until(self.waiting, timeout=60.0)
+
+
+@contextlib.contextmanager
+def long_timeouts(store: PostgresReceiver, lock_timeout: float = 70.0) -> Iterator[None]:
+    """Suspend the receiver's short timeouts for steps that must succeed. The wait for a connection is unaffected."""
+    settings = store._protocol.settings
+    before = settings.lock_timeout, settings.idle_timeout
+    settings.lock_timeout, settings.idle_timeout = lock_timeout, 60.0
+    try:
+        yield
+    finally:
+        settings.lock_timeout, settings.idle_timeout = before
 
 
 Change = Callable[[psycopg.Connection[Any]], object]
