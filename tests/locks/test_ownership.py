@@ -15,7 +15,7 @@ from zkfence import FencedLock
 from zkfence._core._cache import Prediction
 from zkfence._core._operations import Batch, Children, Create, Effect, Get, Sync
 from zkfence._locks import _lock_base
-from zkfence._session._holding import Holding
+from zkfence._session._held_locks import HeldLocks
 
 from .conftest import Background, Faults, Nodes, contender_in, force_slow_path
 
@@ -224,7 +224,7 @@ def test_release_after_reconnect_verifies_node_before_deleting(
 ) -> None:  # fmt: skip
     """The namespace is recreated while the holder is disconnected, so the holder misses the watch event."""
     old = lock.acquire()
-    monkeypatch.setattr(Holding, "node_deleted", lambda holding, path: None)
+    monkeypatch.setattr(HeldLocks, "node_changed", lambda held, path, deleted: None)
     new = recreate_namespace(other, zk, zkfence_namespace)
     assert new.path == old.path
     lock._session.connection += 1

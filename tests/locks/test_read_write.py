@@ -215,6 +215,7 @@ def test_stale_reader_cannot_read_newer_write(locks: Locks, store: MemoryReceive
         with locks.writer(1).acquire(timeout=60) as writer:
             report = store.claim("report", writer)
             report.write(b"new")
+            assert old.lost.wait(60)
             with pytest.raises(LockLost):
                 old.stamp("report")
             with pytest.raises(StaleToken):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -50,22 +51,22 @@ def test_throttled_requests_are_retried(
         eventually(lambda: nodes.contenders("a") == nodes.contenders("s") == [], "all nodes are deleted")
 
 
-class NoTransactions(BusyLink):
-    def _should_throttle(self, opcode: int, body: bytes) -> bool:
-        return opcode == MULTI
+def test_throttled_heartbeats_do_not_flood_server(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+    granted = threading.Event()  # after a stall, the acquisition needs a transaction to confirm its lease
 
+    class NoTransactions(BusyLink):
+        def _should_throttle(self, opcode: int, body: bytes) -> bool:
+            return opcode == MULTI and granted.is_set()
 
-def test_throttled_heartbeats_do_not_flood_server(
-    zkfence_ensemble: LocalEnsemble, other: FencedLock, zkfence_namespace: str
-) -> None:
-    other.acquire().release()  # create the lock now, as that needs a transaction
     with (
         Proxy(zkfence_ensemble.nodes[0].address, NoTransactions) as proxy,
         zkfence.connect(proxy.address, session_timeout=1.0) as client,
     ):
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60)
+        granted.set()
+        before = proxy.requests[MULTI]
         assert grant.lost.wait(60), "no heartbeat renews the lease"
-        assert proxy.requests[MULTI] <= 30
+        assert proxy.requests[MULTI] - before <= 30
 
 
 def test_release_succeeds_if_watermark_exceeds_quota(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -31,9 +31,15 @@ def proxy(zkfence_ensemble: LocalEnsemble) -> Iterator[Proxy]:
 
 
 @pytest.fixture
-def lock(proxy: Proxy, zkfence_namespace: str) -> Iterator[FencedLock]:
+def session_timeout() -> float:
+    """Return a timeout that outlasts stalls. Tests that wait for it to pass override it with `TIMEOUT`."""
+    return 30.0
+
+
+@pytest.fixture
+def lock(proxy: Proxy, zkfence_namespace: str, session_timeout: float) -> Iterator[FencedLock]:
     """Yield a lock whose client connects through the proxy."""
-    with zkfence.connect(proxy.address, session_timeout=TIMEOUT) as client:
+    with zkfence.connect(proxy.address, session_timeout=session_timeout) as client:
         yield FencedLock(client, "a", namespace=zkfence_namespace)
         proxy.heal()
 
@@ -53,12 +59,13 @@ def test_disconnect_during_release_leaves_no_node(
         assert again.token > grant.token
 
 
+@pytest.mark.parametrize("session_timeout", [TIMEOUT])
 def test_release_during_outage_times_out_and_continues_in_background(
     lock: FencedLock, proxy: Proxy, nodes: Nodes
 ) -> None:
     grant = lock.acquire()
-    proxy.refuse()
     began = _lease.now()
+    proxy.refuse()
     grant.release()
     assert _lease.now() - began > TIMEOUT * 0.9
     proxy.heal()
@@ -73,7 +80,7 @@ def test_timeout_during_outage_defers_node_cleanup(
     with other as grant:
 
         def expect_timeout() -> None:
-            with pytest.raises(LockTimeout), time_limit(TIMEOUT - 0.5):
+            with time_limit(10), pytest.raises(LockTimeout):  # well below the session timeout
                 lock.acquire(timeout=1.5)
 
         waiting = in_background(expect_timeout)
@@ -95,6 +102,7 @@ def test_create_in_flight_at_timeout_is_cleaned_up(lock: FencedLock, proxy: Prox
     eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
+@pytest.mark.parametrize("session_timeout", [TIMEOUT])
 def test_background_cleanup_stops_at_session_expiry(
     lock: FencedLock, proxy: Proxy, nodes: Nodes,
     end_session: Callable[[zkfence.Client], None],

@@ -200,9 +200,9 @@ def test_repair_can_be_rerun_after_interrupt_at_any_step(
         next_token(idle)
         with lock.acquire(timeout=60) as grant:
             token = Token.of(grant.token.epoch + 3, 0)
-            holding = Background(lambda: repair(other_zk, token, namespace=zkfence_namespace))  # noqa: B023
             with monkeypatch.context() as patch:
                 patch.setattr(_repair, "Driver", InterruptedDriver)
+                holding = Background(lambda: repair(other_zk, token, namespace=zkfence_namespace))  # noqa: B023
                 eventually(lambda: len(nodes.contenders("a")) == 2 or holding.done, "queued or interrupted")  # noqa: B023
                 grant.check()
         try:

@@ -49,7 +49,7 @@ def test_full_quota_raises_without_creating_node(
 ) -> None:
     grants = [lock_number(zk, zkfence_namespace, number).acquire(timeout=60) for number in range(3)]
     fourth = lock_number(zk, zkfence_namespace, 3)
-    for acquire in (fourth.acquire, fourth.try_acquire, lambda: fourth.acquire(timeout=1)):
+    for acquire in (fourth.acquire, fourth.try_acquire, lambda: fourth.acquire(timeout=60)):
         with pytest.raises(TooManyLocks) as caught:
             acquire()
         assert (caught.value.lock_name, caught.value.limit) == ("l-3", quota_for_three)
@@ -94,6 +94,7 @@ def test_failed_acquisition_frees_quota(
             assert lock.try_acquire() is None
             with pytest.raises(LockTimeout):
                 lock.acquire(timeout=0.03)
+            eventually(lambda: taken(zk, zkfence_namespace) == 0, "the background cleanup frees the quota")
         faults.effects.clear()
         faults.raise_at = 1
         with pytest.raises(KeyboardInterrupt):

@@ -297,6 +297,7 @@ def test_credentials_never_appear_in_logs_or_errors(
         worker.set_acls(zkfence_namespace + node, [worker_acl(admin=True)])
     texts += [str(expect_denied(FencedLock(client(WORKER), "b", namespace=zkfence_namespace, acl=acl)))]
     flush_callbacks(worker)
+    eventually(lambda: f"token {grant.token.dotted} is lost" in caplog.text, "the loss is logged")
     ours = [record for record in caplog.records if record.name.startswith("zkfence")]
     assert ours
     texts += [record.getMessage() + str(record.__dict__) for record in ours]

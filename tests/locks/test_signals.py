@@ -205,6 +205,7 @@ def test_second_signal_ends_grace_period(start: Callable[..., Worker], other: Fe
     worker = start("stuck_thread_with_infinite_grace")
     worker.expect_line("holding")
     worker.signal()
+    worker.expect_line("unwound")  # two pending signals would be delivered as one
     assert other.try_acquire() is None, "the lock is held during the grace period"
     worker.signal()
     assert_lock_is_freed(worker, other)
@@ -288,8 +289,9 @@ def test_unresponsive_ensemble_does_not_block_closing_other_sessions(
                 silent.nodes[0].pause()
                 worker.stdin.write("close\n")
                 worker.stdin.flush()
-                assert worker.wait(60) == 0
                 eventually(lambda: nodes.contenders("a") == [], "the lock is released", within=EXIT_TIMEOUT)
+                worker.stdin.close()
+                assert worker.wait(EXIT_TIMEOUT) == 0
             finally:
                 worker.kill()
                 silent.nodes[0].resume()

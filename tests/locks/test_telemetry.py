@@ -77,6 +77,7 @@ def test_metrics_and_spans_record_hold_loss_and_stale_write(zk: zkfence.Client, 
             store.apply_stamped("report", b"late", stamp)
     refused = 'zkfence_request_duration_seconds_count{error_type="StaleToken",zkfence_action="write"'
     eventually(lambda: collector.value(refused) == 1, "the rejection is counted")
+    eventually(lambda: "zkfence write" in collector.spans, "the span that follows the metric is exported")
     assert collector.spans == ["zkfence acquire", "zkfence acquire", "zkfence claim", "zkfence write"]
 
     for metric in re.findall(r"\bzkfence_\w+_(?:seconds|count)\b", ALERTS.read_text(encoding="utf-8")):

@@ -21,6 +21,9 @@ from typing import Any
 from kazoo.client import KazooClient
 
 import zkfence
+from zkfence import _signals
+
+PATIENCE = 10.0  # seconds; replaces shutdown timeouts that a stall could exceed, where the step must succeed
 
 
 def report(text: str) -> None:
@@ -117,6 +120,7 @@ class Worker:
             report("released")
 
     def overruns(self) -> None:
+        _signals._UNWIND_TIMEOUT = PATIENCE
         with zkfence.exit_on_signals(grace=0.3, interrupt=False), self.connect() as zk, self.lock(zk):
             report("holding")
             try:
@@ -159,7 +163,10 @@ class Worker:
             wait_forever()
 
     def stuck_thread_with_infinite_grace(self) -> None:
-        self.stuck_thread(grace=math.inf)
+        try:
+            self.stuck_thread(grace=math.inf)
+        finally:
+            report("unwound")
 
     def hosted(self) -> None:
         """Simulate a host application that has its own signal handler and decides when to exit."""
@@ -243,6 +250,8 @@ class Worker:
         self.task(interrupt=False)
 
     def overrunning_task(self) -> None:
+        _signals._UNWIND_TIMEOUT = PATIENCE
+
         async def main() -> None:
             async with zkfence.exit_on_signals(grace=0.3, interrupt=False):
                 with self.connect() as zk:
@@ -256,6 +265,7 @@ class Worker:
 
 
 def main(scenario: str, hosts: str, namespace: str, session_timeout: str) -> None:
+    _signals._SERVER_TIMEOUT = _signals._CLOSE_TIMEOUT = PATIENCE
     work: Callable[[], None] = getattr(Worker(hosts, namespace, float(session_timeout)), scenario)
     work()
 
