@@ -480,6 +480,27 @@ def test_exit_status_is_nonzero_if_background_process_is_interrupted(status, sta
     assert run.wait()[0] == status
 
 
+SIGTERM_RIGHT_AFTER_EXIT = """
+import os, signal, time
+from zkfence.cli._run import _supervisor
+
+def reap_then_receive_sigterm(reap=_supervisor.reap):
+    for child in reap():
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(0.2)  # lets the signal thread run first
+        yield child
+
+_supervisor.reap = reap_then_receive_sigterm
+"""
+
+
+def test_shutdown_right_after_exit_reports_interrupted_background_process(start, tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text(SIGTERM_RIGHT_AFTER_EXIT)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    status, _, errors = start(command=("sh", "-c", "sleep 1000 &")).wait()
+    assert (status, "outlived the command" in errors) == (143, True)
+
+
 def test_access_denied_on_release_preserves_exit_status_and_frees_lock(start, lock):
     status, _, errors = start("--acl", "world:anyone:crwa", command=("sh", "-c", "exit 3")).wait()
     assert (status, "AccessDenied" in errors, "Traceback" in errors) == (3, True, False)

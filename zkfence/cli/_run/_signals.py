@@ -31,7 +31,7 @@ class Shutdown:
             self._until = max(self._until, time.monotonic() + _SHUTDOWN_WINDOW.get(signum, _DEFAULT_WINDOW))
 
     def is_requested(self, *, lock_lost: bool = False) -> bool:
-        """Return whether a shutdown was requested. Call this after the command has exited.
+        """Return whether a shutdown was requested. The result applies to a command that exits now.
 
         After a lock loss, only SIGTERM and SIGINT count, because the exit was not caused by the signal.
         """

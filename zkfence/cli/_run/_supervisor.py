@@ -164,11 +164,14 @@ class Supervisor:
             self._watchdog.command_running = True
             self._command.start(held.environment | pid_variables(self._launcher.pid, self._command.pid))
         while (left := _time_left(held)) > 0:
+            # Read before reaping, because a signal that arrives after the exit interrupts the background processes.
+            shutting_down = self._launcher.shutdown.is_requested()
             for pid, status in reap():
                 if pid == self._command.pid and os.WIFSIGNALED(status):
                     return 128 + os.WTERMSIG(status)
                 if pid == self._command.pid and os.WIFEXITED(status):
-                    return self._await_background(held, os.WEXITSTATUS(status))
+                    exit_status = os.WEXITSTATUS(status)
+                    return exit_status if shutting_down else self._await_background(held, exit_status)
                 if pid == self._command.pid:
                     self._launcher.report(running=self._terminal.on_stopped(os.WSTOPSIG(status)))
             event = self._next_event(left)
@@ -194,8 +197,6 @@ class Supervisor:
 
         Return the command's ``status``, unless a shutdown or the loss of the lock interrupts the wait.
         """
-        if self._launcher.shutdown.is_requested():
-            return status
         self._hold_until(held, time.monotonic() + _BACKGROUND_GRACE, done=lambda: not running_names())
         if not (names := running_names()):
             return status
