@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from zkfence_receivers.testing import LocalRedis, ServerFailed, ServerNotFound, _server
+from zkfence_receivers.testing import LocalRedis, LocalRedisSentinel, ServerFailed, ServerNotFound, _server
 from zkfence_receivers.testing._signals import has_exited
 from zkfence_receivers.testing._wait import wait_until
 
@@ -187,3 +187,14 @@ def test_missing_redis_py_error_names_extra(server: LocalRedis, monkeypatch: pyt
     monkeypatch.setitem(sys.modules, "redis", None)
     with pytest.raises(ImportError, match=r"zkfence\[redis\]"):
         server.client()
+
+
+def test_sentinel_failover_waits_for_stalled_replica() -> None:
+    with LocalRedisSentinel() as servers, redis.Redis(port=servers.port, host="127.0.0.1", protocol=2) as sentinel:
+        servers.replica.pause()
+        assert wait_until(lambda: sentinel.sentinel_slaves(servers.name)[0]["is_sdown"], timeout=60.0)
+        resume = threading.Timer(0.5, servers.replica.resume)
+        resume.start()
+        servers.fail_over()
+        resume.join()
+        assert sentinel.sentinel_master(servers.name)["port"] == servers.replica.port

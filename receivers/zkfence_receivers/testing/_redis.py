@@ -247,7 +247,9 @@ class LocalRedisSentinel:
 
     def fail_over(self) -> None:
         """Promote the replica, and wait until Sentinel reports it and the old master replicates from it."""
-        _query(self.port, f"SENTINEL FAILOVER {self.name}\r\n")
+        # Sentinel refuses until the replica has answered its recent probes.
+        request = f"SENTINEL FAILOVER {self.name}\r\n"
+        self._wait("the Sentinel found no usable replica", lambda: "NOGOODSLAVE" not in _query(self.port, request))
         self._wait("the failover did not complete", lambda: "role:master" in self._info(self.replica))
         # Sentinel would reconfigure the old master too, but only after 8 seconds.
         _query(self.master.port, f"REPLICAOF {LOOPBACK} {self.replica.port}\r\n")
