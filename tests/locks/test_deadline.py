@@ -21,7 +21,7 @@ from kazoo.protocol.serialization import CheckVersion, Transaction
 from kazoo.security import make_acl
 
 import zkfence
-from tests.tools.proxy import CREATE2, MULTI, Fault, Proxy, of
+from tests.tools.proxy import CREATE2, MULTI, Proxy, of
 from tests.tools.waiting import Stopwatch, eventually
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, Grant, LockLost, LockTimeout, NotConnected
 from zkfence._client import _session_timeout
@@ -541,8 +541,7 @@ def test_unanswered_heartbeat_is_not_resent(zkfence_ensemble: LocalEnsemble, zkf
         zkfence.connect(proxy.address, session_timeout=1.5) as client,
     ):
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire()
-        # Trigger on the request, because the client may disconnect before a slow server responds.
-        held = proxy._add(Fault(of(MULTI), at_reply=False, cuts=False, act=proxy.to_client.hold))
+        held = proxy.hold_replies_from(of(MULTI))  # the client may disconnect before a slow server responds
         assert held.done.wait(60)
         sent = proxy.requests[MULTI]
         assert grant.lost.wait(60)

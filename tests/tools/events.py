@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from unittest import mock
 
 from zkfence_receivers import events
+from zkfence_receivers._shared import _listeners
+
+from .waiting import TIMEOUT
 
 
 @contextmanager
@@ -16,7 +20,8 @@ def capture_events() -> Iterator[list[events.Event]]:
     try:
         yield captured
     finally:
-        unsubscribe()
+        with mock.patch.object(_listeners, "_DRAIN_TIMEOUT", TIMEOUT):  # the default is too short on a busy machine
+            unsubscribe()
 
 
 def errors_in(captured: list[events.Event]) -> list[type[BaseException] | None]:

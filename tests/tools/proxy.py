@@ -174,6 +174,10 @@ class Proxy:
         """Hold the response to the next matching request, and all later responses, until `heal` is called."""
         return self._add(Fault(matches, at_reply=True, cuts=False, act=self.to_client.hold))
 
+    def hold_replies_from(self, matches: RequestFilter) -> Fault:
+        """Like `hold_reply`, but fire on the request, so that a slow server cannot delay the fault."""
+        return self._add(Fault(matches, at_reply=False, cuts=False, act=self.to_client.hold))
+
     def _add(self, fault: Fault) -> Fault:
         with self._lock:
             self._faults.append(fault)
