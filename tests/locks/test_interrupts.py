@@ -16,6 +16,7 @@ from zkfence import FencedLock, LockTimeout
 from zkfence._core._operations import Create, Effect, WaitChanged
 from zkfence._locks._lock_base import current_owner
 from zkfence._session import _driver
+from zkfence._session._holding import Holding
 from zkfence._session._kazoo import BatchResponse
 
 from .conftest import Faults, LockQueue, Nodes
@@ -155,6 +156,17 @@ def test_interrupt_before_acquire_returns_discards_grant(
     with lock.acquire(timeout=60) as grant:
         assert grant.token.sequence == 1
     assert not caplog.records
+
+
+def test_lost_event_is_set_after_interrupted_first_access(
+    lock: FencedLock, zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grant = lock.acquire()
+    monkeypatch.setattr(Holding, "add_loss_listener", raise_once(Holding.add_loss_listener, KeyboardInterrupt()))
+    with pytest.raises(KeyboardInterrupt):
+        grant.lost.is_set()
+    zk.delete(grant.path)
+    assert grant.lost.wait(60)
 
 
 @pytest.mark.parametrize("step", ["keep_alive", "unsubscribe"])

@@ -47,13 +47,10 @@ class Grant(GrantBase, BlockingGrant):
             return event
         if self._lost is None:
             event = self._holding.session.client.handler.event_object()
+            self._holding.add_loss_listener(event.set)  # first, so that no caller gets an event that misses the loss
             with self._holding.session.changing:
-                first = self._lost is None
-                if first:
+                if self._lost is None:
                     self._lost = event
-            if first:
-                self._holding.add_loss_listener(event.set)
-        assert self._lost is not None
         return self._lost
 
     def on_lost(self, callback: Callable[[Grant], object]) -> None:

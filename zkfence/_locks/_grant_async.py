@@ -61,10 +61,11 @@ class Grant(GrantBase):
     def lost(self) -> asyncio.Event:
         """An event that is set when the node is deleted, the session expires or the local deadline is about to pass."""
         if self._lost is None:
-            self._lost = event = asyncio.Event()
+            event = asyncio.Event()
             self._holding.add_loss_listener(lambda: self._on_loop(event.set))
             if self._holding.state is HoldingState.LOST:
                 event.set()
+            self._lost = event
         return self._lost
 
     def on_lost(self, callback: Callable[[Grant], object]) -> None:
