@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable, Iterator
+from types import FrameType
 
 import pytest
 from kazoo.client import KazooClient
@@ -84,6 +86,25 @@ def test_plain_kazoo_client_has_no_timeout_before_start(plain_kazoo: KazooClient
 def test_timeout_is_read_from_connected_plain_kazoo_client(plain_kazoo: KazooClient) -> None:
     plain_kazoo.start()
     plain_kazoo.exists("/")
+    assert negotiated_timeout_of(plain_kazoo) == 7.0
+
+
+def test_timeout_is_read_when_connection_thread_is_between_calls(
+    plain_kazoo: KazooClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    current_frames = sys._current_frames
+
+    def preempted_in_loop() -> dict[int, FrameType]:
+        monkeypatch.undo()
+        thread = plain_kazoo._connection._connection_routine.ident
+        frame = current_frames()[thread]
+        while frame.f_code.co_name != "_connect_attempt":
+            frame = frame.f_back
+        return {thread: frame}
+
+    plain_kazoo.start()
+    plain_kazoo.exists("/")
+    monkeypatch.setattr(sys, "_current_frames", preempted_in_loop)
     assert negotiated_timeout_of(plain_kazoo) == 7.0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final, NamedTuple
@@ -18,6 +19,7 @@ from ._compat import incompatibilities
 
 _log: Final = get_logger()
 _READ_SHARE: Final = 2.0 / 3.0  # kazoo's read timeout, as a fraction of the negotiated session timeout
+_MAX_SAMPLES: Final = 200  # of the connection thread's stack, a millisecond apart
 
 
 class Negotiation:
@@ -85,14 +87,18 @@ def negotiated_timeout_of(client: KazooClient) -> float | None:
 def _from_loop(connection: ConnectionHandler) -> float | None:
     """Read the timeout of an established connection from a local variable in kazoo's loop."""
     thread = getattr(connection._connection_routine, "ident", None)
-    frame: FrameType | None = sys._current_frames().get(thread) if isinstance(thread, int) else None
-    callee = None
-    while frame is not None and frame.f_code is not ConnectionHandler._connect_attempt.__code__:
-        callee, frame = frame, frame.f_back
+    loop = ConnectionHandler._connect_attempt.__code__
     # The variable is in seconds during calls from the loop, but briefly in milliseconds before the loop starts.
-    if frame is None or callee is None:
+    for _ in range(_MAX_SAMPLES):
+        frame: FrameType | None = sys._current_frames().get(thread) if isinstance(thread, int) else None
+        if frame is None or frame.f_code is not loop:
+            break
+        time.sleep(0.001)  # the thread was preempted between two calls
+    else:
         return None
-    read_timeout = frame.f_locals.get("read_timeout")
+    while frame is not None and frame.f_code is not loop:
+        frame = frame.f_back
+    read_timeout = None if frame is None else frame.f_locals.get("read_timeout")
     if not isinstance(read_timeout, float):
         return None
     timeout = round(read_timeout / _READ_SHARE, 3)
