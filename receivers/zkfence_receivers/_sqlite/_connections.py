@@ -35,8 +35,8 @@ class SqlitePool:
         self._idle: list[Connection] = []
         self._users: list[int] = []  # ids of the threads that hold a connection
         self._lock = threading.RLock()
-        self._users_done = threading.Condition(self._lock)
-        self._fork_waits = False
+        self._changed = threading.Condition(self._lock)
+        self._waiting_forks = 0
         self._closed = False
         _pools.add(self)
 
@@ -81,9 +81,12 @@ class SqlitePool:
         """Close the idle connections, and block new requests until `after_fork_in_parent`."""
         self._lock.acquire()
         current = threading.get_ident()
-        self._fork_waits = True
-        self._users_done.wait_for(lambda: all(user == current for user in self._users), _FORK_TIMEOUT)
-        self._fork_waits = False
+        self._waiting_forks += 1
+        try:
+            self._changed.wait_for(lambda: all(user == current for user in self._users), _FORK_TIMEOUT)
+        finally:
+            self._waiting_forks -= 1
+            self._changed.notify_all()
         self._close_idle()
 
     def after_fork_in_parent(self) -> None:
@@ -94,10 +97,14 @@ class SqlitePool:
             _unusable.add(self._database.path)
         self.write_lock = WriteLock()
         self._users = []
+        self._waiting_forks = 0
         self._lock = threading.RLock()
-        self._users_done = threading.Condition(self._lock)
+        self._changed = threading.Condition(self._lock)
 
     def _enter(self, resource: str) -> None:
+        # Overlapping requests would starve a fork. A thread that already has a connection must be able to finish.
+        if self._waiting_forks and threading.get_ident() not in self._users:
+            self._changed.wait_for(lambda: not self._waiting_forks, _FORK_TIMEOUT)
         if self.unusable:
             raise StoreFailed(
                 resource,
@@ -111,8 +118,8 @@ class SqlitePool:
 
     def _leave(self) -> None:
         self._users.remove(threading.get_ident())
-        if self._fork_waits:
-            self._users_done.notify_all()
+        if self._waiting_forks:
+            self._changed.notify_all()
 
     def _connect(self, deadline: float, *, private: bool, prepare: Prepare | None = None) -> Connection:
         try:

@@ -102,6 +102,10 @@ def test_fork_while_threads_write(path: Path, start: Callable[[str], subprocess.
     assert json.loads(finish(start("fork-while-threads-write"))) == [True] * 6
 
 
+def test_fork_while_threads_read(path: Path, start: Callable[[str], subprocess.Popen[str]]) -> None:
+    assert finish(start("fork-while-threads-read")).strip() == "forked"
+
+
 CLAIMS = """
 import sys
 from zkfence_receivers import ReceiverError, SqliteReceiver, Stamp

@@ -8,6 +8,7 @@ import signal
 import sqlite3
 import sys
 import threading
+import time
 from collections.abc import Callable
 
 from zkfence_receivers import ReceiverError, SqliteReceiver, Stamp, StoreFailed
@@ -142,6 +143,33 @@ def fork_while_threads_write(path: str) -> None:
     for thread in threads:
         thread.join()
     print(json.dumps([store.claim(f"child-{number}", Stamp(8, op=1)).read() == b"4" for number in range(6)]))
+    store.close()
+
+
+def fork_while_threads_read(path: str) -> None:
+    """The reads overlap, so the database is never idle unless the fork blocks new requests."""
+    store = SqliteReceiver(path)
+    store.claim("r", Stamp(7, op=1)).write(bytes(2_000_000))
+    stop = threading.Event()
+    all_started = threading.Barrier(17, timeout=60)
+
+    def read() -> None:
+        store.snapshot("r")
+        all_started.wait()
+        while not stop.is_set():
+            store.snapshot("r")
+
+    threads = [threading.Thread(target=read, daemon=True) for _ in range(16)]
+    for thread in threads:
+        thread.start()
+    all_started.wait()
+    time.sleep(0.1)  # lets the reads begin
+    child = in_child(lambda: store.claim("child", Stamp(7, op=1)).write(b"forked"))
+    stop.set()
+    wait(child)
+    for thread in threads:
+        thread.join()
+    print(store.claim("child", Stamp(8, op=1)).read().decode())
     store.close()
 
 
