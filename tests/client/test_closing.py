@@ -153,7 +153,7 @@ def test_connect_timeout_applies_to_unresponsive_server(kind: str, request: pyte
     threads = set(threading.enumerate())
 
     def connect() -> None:
-        with time_limit(1.5):
+        with time_limit(5.0):  # well below the session timeout
             zkfence.connect(hosts, session_timeout=30.0, connect_timeout=0.5)
 
     eventually_raises(NotConnected, f"within 0.5 s. Last attempt: {hosts} timed out", connect)

@@ -339,7 +339,8 @@ def test_repair_waits_for_later_lock_even_if_first_stays_held(
 
         done = repair(other_zk, HIGH, namespace=zkfence_namespace, wait=1.0, on_waiting=on_waiting)
     assert waited_for == ["a", "b"]
-    assert (done.retired, names(done)) == (1, ["a"])
+    assert names(done) == ["a"]
+    assert next_token(released_lock) > HIGH
 
 
 def test_repair_requires_existing_namespace(zk: KazooClient, zkfence_namespace: str) -> None:

@@ -80,6 +80,9 @@ class Stopwatch:
 @contextmanager
 def time_limit(at_most: float) -> Iterator[None]:
     """Assert that the block takes less than ``at_most`` seconds, as measured by a `Stopwatch`."""
-    with Stopwatch() as watch:
-        yield
-    assert watch.seconds < at_most
+    watch = Stopwatch()
+    try:
+        with watch:
+            yield
+    finally:  # the limit also applies to a block that is expected to raise
+        assert watch.seconds < at_most
