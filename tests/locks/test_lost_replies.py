@@ -171,19 +171,24 @@ def test_try_acquire_leaves_no_node_on_flapping_connection(
 ) -> None:
     flaps = random.Random(3)
     finished = threading.Event()
-    cuts = 0
+    cuts = completed = 0
 
     def flap() -> None:
-        nonlocal cuts
+        nonlocal cuts, completed
         while not finished.wait(flaps.uniform(0.1, 0.3)):
-            proxy.cut()
-            cuts += 1
+            if completed >= 10:  # on a slow machine, cutting at a fixed rate would prevent any progress
+                completed = 0
+                proxy.cut()
+                cuts += 1
 
     def attempt(_: int) -> bool:
+        nonlocal completed
         try:
             return lock.try_acquire() is not None
         except NotConnected:
             return False
+        finally:
+            completed += 1
 
     with other as held, ThreadPoolExecutor(9) as threads:
         flapping = threads.submit(flap)
