@@ -94,8 +94,9 @@ servers = pytest.mark.parametrize("db", ["postgres", "mysql"], indirect=True)
 def test_retire_deletes_only_old_matching_marks_without_data(db):
     store = db.store
     names = [f"order-{number}" for number in range(1100)]
-    with store.transaction(dict.fromkeys(names, stamp(4, op=1))):
-        pass
+    for start in range(0, len(names), 100):  # a single job could exceed lock_timeout on a busy machine
+        with store.transaction(dict.fromkeys(names[start : start + 100], stamp(4, op=1))):
+            pass
     store.claim("with data", stamp(4)).write(b"kept")
     store.claim("at the floor", stamp(5))
     store.claim("other prefix", Stamp(Token.of(4, 0), "0f3c9a1e/Order-7"))
