@@ -183,7 +183,7 @@ import sys, zkfence
 zk = zkfence.connect(sys.argv[1], session_timeout=30.0)
 zk.create(sys.argv[2], ephemeral=True)
 print("ready", flush=True)
-if sys.argv[3] == "patient":  # for a busy machine
+if sys.argv[3] == "long-grace":  # for a busy machine
     zkfence._client._client._GRACE_AT_EXIT = 60
 if sys.argv[3] == "with":
     with zk:
@@ -208,7 +208,7 @@ def start_exiting_program(hosts: str, path: str, how: str) -> subprocess.Popen[s
 def test_process_exit_closes_session(
     zkfence_ensemble: LocalEnsemble, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    with start_exiting_program(zkfence_ensemble.hosts, zkfence_namespace, "patient") as process:
+    with start_exiting_program(zkfence_ensemble.hosts, zkfence_namespace, "long-grace") as process:
         assert zk.exists(zkfence_namespace) is not None
         with time_limit(MAX_STOP_TIME):
             process.communicate("\n", timeout=20)

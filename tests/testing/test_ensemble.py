@@ -24,7 +24,7 @@ def one_node() -> Iterator[LocalEnsemble]:
 
 
 @pytest.fixture
-def patient_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_probe_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let `role` wait longer, because it returns ``None`` for a server that is merely slow."""
     monkeypatch.setattr("zkfence.testing._node._PROBE_TIMEOUT", 5.0)
 
@@ -33,7 +33,7 @@ def follows(node: LocalNode) -> bool:
     return wait_until(lambda: node.role() == "follower", timeout=60.0)
 
 
-@pytest.mark.usefixtures("patient_probes")
+@pytest.mark.usefixtures("long_probe_timeout")
 def test_single_server_runs_standalone(one_node: LocalEnsemble) -> None:
     [node] = one_node.nodes
     assert node.role() == "standalone"
@@ -45,7 +45,7 @@ def test_single_server_runs_standalone(one_node: LocalEnsemble) -> None:
         assert zk.get("/served")[0] == b"yes"
 
 
-@pytest.mark.usefixtures("patient_probes")
+@pytest.mark.usefixtures("long_probe_timeout")
 def test_start_waits_for_leader_and_followers(three_nodes: LocalEnsemble) -> None:
     # This is the first test to use the ensemble, so only start() has waited for it.
     assert sorted(str(node.role()) for node in three_nodes.nodes) == ["follower", "follower", "leader"]
@@ -93,7 +93,7 @@ def test_killed_leader_is_replaced_and_rejoins_as_follower(ensemble3: LocalEnsem
         assert {"before", "after"} <= set(zk.get_children("/"))
 
 
-@pytest.mark.usefixtures("patient_probes")
+@pytest.mark.usefixtures("long_probe_timeout")
 def test_resumed_old_leader_is_not_reported_as_leader(ensemble3: LocalEnsemble) -> None:
     old = ensemble3.leader()
     old.pause()
@@ -121,7 +121,7 @@ def test_session_survives_election(ensemble3: LocalEnsemble) -> None:
         assert zk.exists("/survivor")
 
 
-@pytest.mark.usefixtures("patient_probes")
+@pytest.mark.usefixtures("long_probe_timeout")
 def test_no_quorum_without_majority(ensemble3: LocalEnsemble) -> None:
     killed, paused, left = ensemble3.nodes
     killed.kill()

@@ -23,7 +23,7 @@ from kazoo.client import KazooClient
 import zkfence
 from zkfence import _signals
 
-PATIENCE = 10.0  # seconds; replaces shutdown timeouts that a stall could exceed, where the step must succeed
+LONG_TIMEOUT = 10.0  # seconds; replaces shutdown timeouts that a stall could exceed, where the step must succeed
 
 
 def report(text: str) -> None:
@@ -120,7 +120,7 @@ class Worker:
             report("released")
 
     def overruns(self) -> None:
-        _signals._UNWIND_TIMEOUT = PATIENCE
+        _signals._UNWIND_TIMEOUT = LONG_TIMEOUT
         with zkfence.exit_on_signals(grace=0.3, interrupt=False), self.connect() as zk, self.lock(zk):
             report("holding")
             try:
@@ -250,7 +250,7 @@ class Worker:
         self.task(interrupt=False)
 
     def overrunning_task(self) -> None:
-        _signals._UNWIND_TIMEOUT = PATIENCE
+        _signals._UNWIND_TIMEOUT = LONG_TIMEOUT
 
         async def main() -> None:
             async with zkfence.exit_on_signals(grace=0.3, interrupt=False):
@@ -265,7 +265,7 @@ class Worker:
 
 
 def main(scenario: str, hosts: str, namespace: str, session_timeout: str) -> None:
-    _signals._SERVER_TIMEOUT = _signals._CLOSE_TIMEOUT = PATIENCE
+    _signals._SERVER_TIMEOUT = _signals._CLOSE_TIMEOUT = LONG_TIMEOUT
     work: Callable[[], None] = getattr(Worker(hosts, namespace, float(session_timeout)), scenario)
     work()
 
