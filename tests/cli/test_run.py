@@ -25,6 +25,7 @@ from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 from zkfence_receivers import open_receiver
 from zkfence_receivers._urls._parse import absolute
+from zkfence_receivers.testing._signals import has_exited
 
 from ..tools.proxy import Proxy
 from ..tools.waiting import TIMEOUT, Stopwatch, eventually
@@ -499,6 +500,24 @@ def test_shutdown_right_after_exit_reports_interrupted_background_process(start,
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     status, _, errors = start(command=("sh", "-c", "sleep 1000 &")).wait()
     assert (status, "outlived the command" in errors) == (143, True)
+
+
+def test_shutdown_before_exit_is_noticed_reports_interrupted_background_process(start):
+    run = start(command=("sh", "-c", "sleep 1000 & echo $$; kill -STOP $PPID"))
+    command, supervisor = int(run.line()), run.supervisor()
+    eventually(lambda: has_exited(command), "the command has exited")
+    os.kill(supervisor, signal.SIGTERM)
+    os.kill(supervisor, signal.SIGCONT)
+    status, _, errors = run.wait()
+    assert (status, "outlived the command" in errors) == (143, True)
+
+
+def test_background_writer_may_finish_after_command_handles_shutdown(start):
+    writer = "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; sleep 0.2; echo flushed) &"
+    run = start("--signal-main-only", command=("sh", "-c", f"trap 'exit 0' TERM; {writer} echo; wait"))
+    assert run.line()
+    run.process.terminate()
+    assert run.wait() == (0, "flushed\n", "")
 
 
 def test_access_denied_on_release_preserves_exit_status_and_frees_lock(start, lock):

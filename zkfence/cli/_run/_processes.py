@@ -18,6 +18,7 @@ from typing import Final, NoReturn
 EXIT_NOT_EXECUTABLE: Final = 126
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
+_PF_EXITING: Final = 4  # in the flags field of /proc/PID/stat
 _ARG_START_FIELD: Final = 45  # index of arg_start among the fields of /proc/self/stat after the name
 
 
@@ -115,6 +116,14 @@ class Command:
     def start(self, environment: dict[str, str]) -> None:
         with contextlib.suppress(BrokenPipeError), os.fdopen(self._write_fd, "w") as pipe:  # the child was killed
             json.dump(environment, pipe)
+
+    def is_exiting(self) -> bool:
+        """Return whether all threads have exited or begun to, so that no signal can change the exit status."""
+        flags = []
+        for entry in Path(f"/proc/{self.pid}/task").glob("*/stat"):
+            with contextlib.suppress(OSError):  # the thread has just exited
+                flags.append(int(entry.read_text(errors="replace").rpartition(")")[2].split()[6]))
+        return bool(flags) and all(each & _PF_EXITING for each in flags)
 
     def send(self, signum: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):

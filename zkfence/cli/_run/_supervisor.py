@@ -85,7 +85,7 @@ class Supervisor:
             self._terminate_all(held)
         self._terminal.take_back()
         if status is not None and status != 128 + signal.SIGINT:  # Ctrl-C may have reached only the command
-            self._hold_until(held, held.acquired_at + options.hold_at_least)
+            self._hold_until(held, held.acquired_at + options.hold_at_least, self._launcher.shutdown.is_requested)
         try:
             held.close(reachable=status is not None and _time_left(held) > 0)
         except ZkfenceError as error:  # closing the session has freed the lock anyway
@@ -163,21 +163,22 @@ class Supervisor:
             self._launcher.report(running=True)
             self._watchdog.command_running = True
             self._command.start(held.environment | pid_variables(self._launcher.pid, self._command.pid))
+        shutdown, signalled = self._launcher.shutdown, False
         while (left := _time_left(held)) > 0:
-            # Read before reaping, because a signal that arrives after the exit interrupts the background processes.
-            shutting_down = self._launcher.shutdown.is_requested()
             for pid, status in reap():
                 if pid == self._command.pid and os.WIFSIGNALED(status):
                     return 128 + os.WTERMSIG(status)
                 if pid == self._command.pid and os.WIFEXITED(status):
-                    exit_status = os.WEXITSTATUS(status)
-                    return exit_status if shutting_down else self._await_background(held, exit_status)
+                    handled = signalled and shutdown.is_requested()
+                    return self._await_background(held, os.WEXITSTATUS(status), shutdown_handled=handled)
                 if pid == self._command.pid:
                     self._launcher.report(running=self._terminal.on_stopped(os.WSTOPSIG(status)))
             event = self._next_event(left)
             if event is _Event.LAUNCHER_EXITED:
                 return EXIT_FAILED
-            if isinstance(event, int) and event != signal.SIGCHLD:
+            # After the exit, a forwarded signal would kill the background processes without affecting the status.
+            if isinstance(event, int) and event != signal.SIGCHLD and not self._command.is_exiting():
+                signalled |= event in shutdown.signals
                 self._forward(event, main_only=options.signal_main_only)
         _log.error("lock %r is lost or about to expire: terminating the command", held.grant.lock_name)
         return None
@@ -192,12 +193,17 @@ class Supervisor:
         else:
             self._command.send(signum)
 
-    def _await_background(self, held: AcquiredLock, status: int) -> int | None:
+    def _await_background(self, held: AcquiredLock, status: int, *, shutdown_handled: bool) -> int | None:
         """Wait for the command's background processes, such as the ``gzip`` in ``exec > >(gzip > log)``.
 
-        Return the command's ``status``, unless a shutdown or the loss of the lock interrupts the wait.
+        Return the command's ``status``, unless a shutdown or the loss of the lock interrupts the wait. A shutdown that
+        the command itself received, and so could reflect in its status, does not.
         """
-        self._hold_until(held, time.monotonic() + _BACKGROUND_GRACE, done=lambda: not running_names())
+
+        def is_interrupted() -> bool:
+            return not shutdown_handled and self._launcher.shutdown.is_requested()
+
+        self._hold_until(held, time.monotonic() + _BACKGROUND_GRACE, lambda: is_interrupted() or not running_names())
         if not (names := running_names()):
             return status
         _log.warning(
@@ -207,11 +213,11 @@ class Supervisor:
         )
         if _time_left(held) <= 0:
             return None
-        return 128 + signal.SIGTERM if self._launcher.shutdown.is_requested() else status
+        return 128 + signal.SIGTERM if is_interrupted() else status
 
-    def _hold_until(self, held: AcquiredLock, end: float, done: Callable[[], bool] = lambda: False) -> None:
+    def _hold_until(self, held: AcquiredLock, end: float, done: Callable[[], bool]) -> None:
         """Keep the lock after the command has exited."""
-        while not (self._launcher.shutdown.is_requested() or done()):
+        while not done():
             if (left := min(end - time.monotonic(), _time_left(held))) <= 0:
                 return
             self._next_event(left)
