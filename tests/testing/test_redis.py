@@ -7,7 +7,7 @@ import signal
 import socket
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,7 +15,8 @@ import pytest
 import redis
 
 from zkfence_receivers.testing import LocalRedis, LocalRedisSentinel, ServerFailed, ServerNotFound, _server
-from zkfence_receivers.testing._signals import has_exited
+from zkfence_receivers.testing._process import ServerProcess
+from zkfence_receivers.testing._signals import freeze, has_exited, thaw
 from zkfence_receivers.testing._wait import wait_until
 
 
@@ -187,6 +188,23 @@ def test_missing_redis_py_error_names_extra(server: LocalRedis, monkeypatch: pyt
     monkeypatch.setitem(sys.modules, "redis", None)
     with pytest.raises(ImportError, match=r"zkfence\[redis\]"):
         server.client()
+
+
+def test_start_succeeds_if_server_stalls_after_first_response(monkeypatch: pytest.MonkeyPatch) -> None:
+    wait_until_ready = ServerProcess.wait_until_ready
+
+    def stalling(process: ServerProcess, ready: Callable[[int], bool], timeout: float) -> None:
+        def ready_then_stall(pid: int) -> bool:
+            if is_ready := ready(pid):
+                freeze(pid)
+            return is_ready
+
+        wait_until_ready(process, ready_then_stall, timeout)
+        thaw(process.pid)
+
+    monkeypatch.setattr(ServerProcess, "wait_until_ready", stalling)
+    with LocalRedis() as server, server.client() as client:
+        assert client.ping()
 
 
 def test_sentinel_failover_waits_for_stalled_replica() -> None:

@@ -149,10 +149,10 @@ class ServerProcess:
         popen = self._popen
         if popen is None:
             raise ServerFailed(f"{self.name} was not started")
-        wait_until(lambda: not self.running or ready(popen.pid), timeout)
+        finished = wait_until(lambda: not self.running or ready(popen.pid), timeout)
         if not self.running:
             raise ServerFailed(f"{self.name} exited with status {popen.returncode}", self.log_tail())
-        if not ready(popen.pid):
+        if not finished:
             raise ServerFailed(f"{self.name} was not ready within {timeout:g} s", self.log_tail())
 
     def pause(self) -> None:
