@@ -25,7 +25,7 @@ from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 from zkfence_receivers import open_receiver
 from zkfence_receivers._urls._parse import absolute
-from zkfence_receivers.testing._signals import has_exited
+from zkfence_receivers.testing._signals import freeze, has_exited, thaw
 
 from ..tools.proxy import Proxy
 from ..tools.waiting import TIMEOUT, Stopwatch, eventually
@@ -503,11 +503,14 @@ def test_shutdown_right_after_exit_reports_interrupted_background_process(start,
 
 
 def test_shutdown_before_exit_is_noticed_reports_interrupted_background_process(start):
-    run = start(command=("sh", "-c", "sleep 1000 & echo $$; kill -STOP $PPID"))
+    run = start(command=("sh", "-c", "trap 'exit 0' USR1; sleep 1000 & echo $$; wait"))
     command, supervisor = int(run.line()), run.supervisor()
+    time.sleep(0.2)  # lets the supervisor start waiting, so that it handles SIGTERM before it reaps the command
+    freeze(supervisor)
+    os.kill(command, signal.SIGUSR1)
     eventually(lambda: has_exited(command), "the command has exited")
     os.kill(supervisor, signal.SIGTERM)
-    os.kill(supervisor, signal.SIGCONT)
+    thaw(supervisor)
     status, _, errors = run.wait()
     assert (status, "outlived the command" in errors) == (143, True)
 
