@@ -1,8 +1,9 @@
-"""Fixtures that restore stores from the dumps of earlier releases."""
+"""Fixtures for the sources of earlier releases, and for stores restored from their dumps."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,13 @@ from zkfence_receivers.testing import LocalRedis
 
 from ..receivers.object_store.tools.google import google
 from .tools import places
+from .tools.baselines import sources_of
+
+
+@pytest.fixture(scope="session")
+def old_sources(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
+    """A function that returns a release's sources. Tests share them, so that each module is compiled only once."""
+    return cache(lambda release: sources_of(release, tmp_path_factory.mktemp("old")))
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from tests.tools.waiting import eventually
 from zkfence import FencedLock, Token
 from zkfence._core import _acquire
 
-from .tools.baselines import RELEASES, environment_for, since, sources_of
+from .tools.baselines import RELEASES, environment_for, since
 
 ZKFENCE = [sys.executable, "-P", "-c", "import sys; from zkfence.cli import main; sys.exit(main())"]
 WORKER = """
@@ -52,8 +52,8 @@ class Release:
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def old(request, tmp_path_factory, zkfence_ensemble):
-    release = Release(request.param, sources_of(request.param, tmp_path_factory.mktemp("old")), zkfence_ensemble.hosts)
+def old(request, old_sources, zkfence_ensemble):
+    release = Release(request.param, old_sources(request.param), zkfence_ensemble.hosts)
     with release.worker:
         yield release
 

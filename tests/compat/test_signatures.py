@@ -5,12 +5,13 @@ griffe silently skips exported names that no longer resolve, so `test_interface`
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import griffe
 import pytest
 
-from .tools.baselines import RELEASES, TOP, sources_of
+from .tools.baselines import RELEASES, TOP
 
 PACKAGES = ("zkfence_receivers", "zkfence")
 # These parameters now default to None, which selects the configured value. tests/client/test_config.py checks the
@@ -47,9 +48,16 @@ def describe(each: griffe.Breakage) -> str:
     return f"{each.obj.path}{which}: {each.kind.value}"
 
 
+@pytest.fixture(scope="module")
+def now() -> dict[str, griffe.Module]:
+    return load(TOP)
+
+
 @pytest.mark.parametrize("release", RELEASES)
-def test_signatures_are_backward_compatible(release: str, tmp_path: Path) -> None:
-    before, now = load(sources_of(release, tmp_path)), load(TOP)
+def test_signatures_are_backward_compatible(
+    release: str, old_sources: Callable[[str], Path], now: dict[str, griffe.Module]
+) -> None:
+    before = load(old_sources(release))
     breaks = [each for package in PACKAGES for each in griffe.find_breaking_changes(before[package], now[package])]
     changed = sorted({describe(each) for each in breaks if not is_configured(each) and not is_argument_check(each)})
     assert not changed, "\n".join(changed)

@@ -9,7 +9,7 @@ import pytest
 from zkfence_receivers import StaleToken, Stamp
 
 from ..receivers.large_data.tools.backends import S3, Files, commit, contents
-from .tools.baselines import RELEASES, environment_for, since, sources_of
+from .tools.baselines import RELEASES, environment_for, since
 
 MULTIPART = 17 * 2**20  # large enough for a multipart upload in every release
 PROLOGUE = """
@@ -63,8 +63,8 @@ for store in (old.FileReceiver(root, retention=0), objects):
 
 
 @pytest.mark.parametrize("release", [each for each in RELEASES if each not in since("0.2.0")])
-def test_old_version_reads_streams_and_does_not_sweep_live_data(release, tmp_path_factory, zkfence_s3):
-    sources = sources_of(release, tmp_path_factory.mktemp("old"))
+def test_old_version_reads_streams_and_does_not_sweep_live_data(release, old_sources, tmp_path_factory, zkfence_s3):
+    sources = old_sources(release)
     with closing(zkfence_s3.client()) as client:
         files, s3 = Files(tmp_path_factory.mktemp("store")), S3(client, zkfence_s3.bucket)
         for place in (files, s3):
@@ -93,8 +93,8 @@ def test_old_version_reads_streams_and_does_not_sweep_live_data(release, tmp_pat
 
 
 @pytest.mark.parametrize("release", since("0.2.0"))
-def test_old_and_current_versions_share_streams_and_datasets(release, tmp_path_factory, zkfence_s3):
-    sources = sources_of(release, tmp_path_factory.mktemp("old"))
+def test_old_and_current_versions_share_streams_and_datasets(release, old_sources, tmp_path_factory, zkfence_s3):
+    sources = old_sources(release)
     with closing(zkfence_s3.client()) as client:
         files, s3 = Files(tmp_path_factory.mktemp("store")), S3(client, zkfence_s3.bucket)
         command = [sys.executable, "-c", PROLOGUE + WITH_DATASETS, files.root, zkfence_s3.url, s3.bucket, s3.prefix]
