@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import json
 import pickle
 from importlib import import_module
 from pathlib import Path
@@ -13,11 +12,10 @@ from typing import Any
 
 import pytest
 
-from .tools.baselines import inherited, since
+from .tools.baselines import RELEASES, recorded_interface, since
 from .tools.interface import errors, interface
 
 HERE = Path(__file__).parent
-RELEASES = sorted(path.parent.name for path in HERE.glob("*/interface.json"))
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -27,7 +25,7 @@ def release(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="module")
 def recorded(release: str) -> dict[str, Any]:
-    return json.loads((HERE / release / "interface.json").read_text())
+    return recorded_interface(release)
 
 
 @pytest.fixture(scope="module")
@@ -61,15 +59,16 @@ def test_classes_keep_their_public_base_classes(recorded: dict[str, Any]) -> Non
 
 @pytest.mark.parametrize("release", since("0.2.0"))
 def test_lock_constructors_accept_recorded_arguments(release: str, current_interface: dict[str, Any]) -> None:
-    for name, before in json.loads(inherited(HERE / release / "interface.json").read_text())["locks"].items():
+    for name, before in recorded_interface(release)["locks"].items():
         now = current_interface["locks"][name]
         assert set(before) - set(now) == set(), name
         positional = [each for each in before if "positional" in each]
         assert now[: len(positional)] == positional, name
 
 
-def test_errors_pickled_by_old_version_can_be_loaded(release: str) -> None:
-    loaded = pickle.loads((HERE / release / "errors.pickle").read_bytes())
+@pytest.mark.parametrize("stored", sorted(HERE.glob("*/errors.pickle")), ids=lambda path: path.parent.name)
+def test_errors_pickled_by_old_version_can_be_loaded(stored: Path) -> None:
+    loaded = pickle.loads(stored.read_bytes())
     now = errors()
     assert {name: type(error) for name, error in loaded.items()} == {name: now[name] for name in loaded}
     assert {(str(error), error.stamp.op, error.mark.holder) for error in loaded.values()} == {

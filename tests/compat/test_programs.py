@@ -14,7 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from zkfence.testing import LocalEnsemble, LocalRedis
+from zkfence.testing import LocalEnsemble, LocalPostgres, LocalRedis
+
+from .tools import places
 
 Run = Callable[..., str]
 
@@ -41,6 +43,13 @@ def configured(monkeypatch: pytest.MonkeyPatch, zkfence_ensemble: LocalEnsemble,
     monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
     monkeypatch.setenv("ZKFENCE_NAMESPACE", zkfence_namespace)
     monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "30s")
+
+
+@pytest.fixture
+def dsn(zkfence_postgres: LocalPostgres) -> str:
+    database = places.Postgres(zkfence_postgres)
+    database.make()
+    return database.url
 
 
 def test_lock_with_file_receiver(run: Run, zkfence_ensemble: LocalEnsemble) -> None:
@@ -82,3 +91,14 @@ def test_leadership_lock_sets_and_outbox(run: Run) -> None:
 @pytest.mark.usefixtures("configured")
 def test_backup_script_using_run_put_and_get_still_works(run: Run, zkfence_redis: LocalRedis) -> None:
     assert run("sh", "backup.sh", zkfence_redis.url) == "1\n2\n3\na shard\nadmitted\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_temporary_locks_protected_table_and_retirement(run: Run, dsn: str) -> None:
+    printed = run(sys.executable, "-W", "error", "orders.py", dsn)
+    assert printed == "ZK001 [('paid',), ('new',)]\nlate claim rejected None True\ngot 7 True\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_script_that_fences_psql_still_works(run: Run, dsn: str) -> None:
+    assert run("sh", "close.sh", dsn).endswith("rejected\nclosed\norder-7\n")

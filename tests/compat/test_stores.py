@@ -1,18 +1,23 @@
-"""Backward compatibility of the marks and data stored by earlier releases, as recorded by `write_stores`."""
+"""Backward compatibility of the stores that earlier releases wrote, as recorded by `write_stores`."""
 
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import psycopg
+import pymysql
 import pytest
 
 from zkfence_receivers import FileReceiver, Mark, Mode, Outbox, Receiver, Reply, StaleToken, Stamp, Token
 
-from .tools import outbox, places
+from .tools import floors, outbox, places, protected
 from .tools.baselines import inherited, name_of
 
 HERE = Path(__file__).parent
@@ -25,9 +30,36 @@ def stored(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture
-def store(place: places.Place) -> Iterator[Receiver]:
+def migrate() -> bool:
+    return False
+
+
+@pytest.fixture
+def store(place: places.Place, migrate: bool) -> Iterator[Receiver]:
+    if migrate:
+        place.migrate()
     with place.open() as store:
         yield store
+
+
+def recorded_with(suffix: str) -> pytest.MarkDecorator:
+    """Run a test on each dump that has a file with this suffix, and again after ``migrate()`` if the store has one."""
+    cases = [
+        pytest.param(path, migrate, id=name_of(path) + ", migrated" * migrate)
+        for path in STORED
+        for migrate in ((False, True) if path.stem in ("postgres", "mysql") else (False,))
+        if path.with_suffix(suffix).exists()
+    ]
+    return pytest.mark.parametrize(("stored", "migrate"), cases)
+
+
+@contextmanager
+def rejected(sqlstate: str) -> Iterator[None]:
+    """Expect the driver's error for this SQLSTATE, which PyMySQL reports as a number."""
+    with pytest.raises((psycopg.Error, pymysql.Error)) as caught:
+        yield
+    error = caught.value
+    assert (error.sqlstate if isinstance(error, psycopg.Error) else f"ZK{error.args[0] - 31000:03}") == sqlstate, error
 
 
 @pytest.fixture
@@ -95,12 +127,9 @@ def test_next_holder_reads_old_data_and_writes(store: Receiver, resources: dict[
                 send(store, name, expected["last"]["payload"], Stamp.from_json(expected["last"]["stamp"]))
 
 
-@pytest.mark.parametrize("migrate", [False, True], ids=["as stored", "migrated"])
-@pytest.mark.parametrize("stored", [path for path in STORED if path.with_suffix(".outbox").exists()], ids=name_of)
-def test_outbox_sends_pending_entries_in_order_with_same_keys(store, stored, migrate):
+@recorded_with(".outbox")
+def test_outbox_sends_pending_entries_in_order_with_same_keys(store, stored):
     recorded = json.loads(stored.with_suffix(".outbox").read_text())
-    if migrate and hasattr(store, "migrate"):
-        store.migrate()
     box, sent = Outbox(store), []
     assert [outbox.as_json(entry) for entry in box.failed()] == recorded["failed"]
     unsent = [*recorded["unsent"], outbox.add(store, "order-1", b"after the upgrade", token=20)]
@@ -111,3 +140,82 @@ def test_outbox_sends_pending_entries_in_order_with_same_keys(store, stored, mig
     # The sort is stable, so this compares the order of entries within each resource.
     assert sorted(sent, key=lambda entry: entry[1]) == sorted(unsent, key=lambda entry: entry[1])
     assert box.failed() == []
+
+
+@recorded_with(".protected")
+def test_protected_tables_accept_only_fenced_writes(place, store):
+    for table, resource in (("orders", "order-7"), ("stock", "Bücher 100%")):
+        for change in ("INSERT INTO {} VALUES (8, '')", "UPDATE {} SET state = ''", "DELETE FROM {}"):
+            with rejected("ZK001"):
+                protected.as_worker(place, change.format(table))
+        with store.transaction(resource, protected.stamp(protected.TOKEN + 1)) as connection:
+            connection.cursor().execute(f"UPDATE {table} SET state = CONCAT(state, ', paid')")
+        assert place.execute(f"SELECT * FROM {table}") == [(7, "recorded, paid")]
+    with rejected("ZK001"), store.transaction("order-7", protected.stamp(protected.TOKEN + 1)) as connection:
+        connection.cursor().execute("UPDATE orders SET id = 8")
+
+
+@recorded_with(".protected")
+def test_worker_fences_and_bypasses_with_its_recorded_privileges(place, store):
+    def update(call, word):
+        protected.as_worker(place, call, f"UPDATE orders SET state = CONCAT(state, ', {word}')")
+
+    def fence(token, op=None):
+        return protected.fence(place, "order-7", protected.stamp(token, op))
+
+    with rejected("ZK002"):
+        update(fence(protected.TOKEN - 1), "late")
+    with rejected("ZK009"):
+        update(fence(protected.TOKEN, op=1), "repeated")
+    update(fence(protected.TOKEN + 1), "fenced")
+    with pytest.raises(StaleToken):
+        store.claim("order-7", protected.stamp(protected.TOKEN))
+    store.claim("order-7", protected.stamp(protected.TOKEN + 2))
+    with rejected("ZK002"):
+        update(fence(protected.TOKEN + 1), "late")
+    update(protected.bypass(place), "bypassed")
+    assert place.execute("SELECT state FROM orders") == [("recorded, fenced, bypassed",)]
+
+
+@recorded_with(".protected")
+@pytest.mark.usefixtures("store")
+def test_audit_keeps_its_rows_and_records_more(place, stored):
+    (recorded,) = json.loads(stored.with_suffix(".protected").read_text())
+    protected.as_worker(place, "UPDATE invoices SET state = 'recorded'")
+    assert protected.audit_rows(place) == [recorded, recorded]
+
+
+@recorded_with(".protected")
+def test_protection_can_be_listed_replaced_and_removed(place, store):
+    command = [Path(sys.executable).with_name("zkfence"), "receiver", "check", place.url]
+    report = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+    assert all(each in report for each in ("order-{id}", "Bücher 100%", "invoice-{id} (audit only)")), report
+
+    store.unprotect("orders")
+    protected.as_worker(place, "DELETE FROM orders")
+    store.protect("stock", resource="item-{id}")
+    protected.as_worker(place, protected.fence(place, "item-7", protected.stamp(1)), "DELETE FROM stock")
+    store.protect("invoices", resource="invoice-{id}")
+    with rejected("ZK001"):
+        protected.as_worker(place, "DELETE FROM invoices")
+
+
+@recorded_with(".floors")
+def test_floor_rejects_tokens_of_retired_marks(place, store, stored):
+    recorded = json.loads(stored.with_suffix(".floors").read_text())
+    floor = Token(recorded["floor"])
+    floors.retire(store, "another-")  # the current version can add a floor, and keeps the recorded one
+    for name, text in recorded["retired"].items():
+        late = replace(Stamp.from_json(text), token=Token(floor - 1))
+        with pytest.raises(StaleToken) as caught:
+            store.apply_stamped(name, b"late", late)
+        assert (caught.value.floor, store.mark(name)) == (floor, None)
+        if stored.with_suffix(".protected").exists():
+            with rejected("ZK002"):
+                protected.as_worker(place, protected.fence(place, name, late))
+
+        current = store.claim(name, replace(late, token=floor))
+        with pytest.raises(StaleToken):
+            store.claim(name, replace(Stamp.from_json(text), mode=Mode.READ))
+        current.write(b"current")
+        store.claim(f"not {name}", replace(late, lock=late.lock.replace("job-", "other-")))

@@ -3,7 +3,6 @@
 The variables that `zkfence run` exports are covered by the frozen programs and `test_mixed_workers`.
 """
 
-import json
 import re
 from pathlib import Path
 
@@ -22,7 +21,7 @@ from zkfence_receivers.testing import LocalRedisSentinel
 from zkfence_receivers.testing._server import free_ports
 
 from .tools import wire
-from .tools.baselines import COMPAT
+from .tools.baselines import COMPAT, RELEASES, recorded_interface
 
 SECRET = "s3:cret-of-the-gateway#and=more"
 
@@ -72,9 +71,7 @@ def secured(tmp_path_factory):
 
 
 def test_every_recorded_variable_is_tested():
-    recorded = {
-        name for path in COMPAT.glob("*/interface.json") for name in json.loads(path.read_text())["environment"]
-    }
+    recorded = {name for release in RELEASES for name in recorded_interface(release)["environment"]}
     users = [Path(__file__), COMPAT / "test_mixed_workers.py", *COMPAT.glob("*/programs/*.*")]
     tested = {name for path in users for name in re.findall(r"ZKFENCE_\w+", path.read_text())}
     # The exceptions are a Django setting and a pytest plugin switch, covered by tests/receivers/orm and tests/testing.

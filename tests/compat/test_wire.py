@@ -13,18 +13,12 @@ from zkfence_receivers import HttpReceiver, MemoryReceiver, Stamp, gateway
 from zkfence_receivers.testing import LocalRedis
 
 from .tools import wire
-
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/wire.json"))
-
-
-@pytest.fixture(params=RELEASES, ids=lambda path: path.name)
-def release(request: pytest.FixtureRequest) -> Path:
-    return request.param
+from .tools.baselines import COMPAT
 
 
-@pytest.fixture
-def recorded(release: Path) -> dict[str, Any]:
-    return json.loads((release / "wire.json").read_text())
+@pytest.fixture(params=sorted(COMPAT.glob("*/wire.json")), ids=lambda path: path.parent.name)
+def recorded(request: pytest.FixtureRequest) -> dict[str, Any]:
+    return json.loads(request.param.read_text())
 
 
 def test_stamp_serialization_is_unchanged(recorded: dict[str, Any]) -> None:
@@ -73,7 +67,8 @@ def without_reason(reply: Any) -> Any:
     return reply[0] if isinstance(reply, list) and reply[0].startswith(("invalid-", "mark-corrupt")) else reply
 
 
-def test_checker_reads_history_from_old_version(release: Path) -> None:
-    report = check(read_history(release / "history"))
+@pytest.mark.parametrize("history", sorted(COMPAT.glob("*/history")), ids=lambda path: path.parent.name)
+def test_checker_reads_history_from_old_version(history: Path) -> None:
+    report = check(read_history(history))
     assert {violation.invariant.value for violation in report.violations} == {"fenced"}
     assert report.counts["acquire", "ok"] == 2

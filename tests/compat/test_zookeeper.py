@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 import zkfence
 from zkfence import FencedLock, Token
 
+from ..tools.waiting import eventually
 from .tools.zookeeper_data import ensemble_with
 
 STORED = sorted(Path(__file__).parent.glob("*/zookeeper.snapshot"))
@@ -55,4 +57,29 @@ def test_tokens_of_every_lock_keep_increasing(client: zkfence.Client, recorded: 
         with lock.acquire(timeout=30) as grant:
             last = Token.parse(recorded["last"][grant.stamp("any").lock])  # keyed by the lock ID that stores record
             assert grant.token > last, name
-            assert (grant.token.epoch > last.epoch) == (name == "comes to the end"), f"{name}: its sequence goes on"
+            if "temporary" not in options:  # ZooKeeper had removed the temporary locks
+                assert (grant.token.epoch > last.epoch) == (name == "comes to the end"), f"{name}: its sequence goes on"
+
+
+def test_tokens_of_held_temporary_locks_keep_increasing(client: zkfence.Client, recorded: dict[str, Any]) -> None:
+    def token_of(name: str) -> Token:
+        with FencedLock(client, name, temporary=True).acquire(timeout=60) as grant:
+            return grant.token
+
+    if "temporary" not in recorded:
+        pytest.skip("this release has no temporary locks")
+    for name, held in recorded["temporary"].items():
+        lock, path = FencedLock(client, name, temporary=True), str(Path(held[0]["path"]).parents[1])
+        tokens = [each["token"] for each in held]
+        assert [each.token for each in lock.contenders()] == tokens
+        assert lock.try_acquire() is None
+        with ThreadPoolExecutor() as pool:
+            waiters = [pool.submit(token_of, name)] if name.endswith("joined") else []
+            queued = len(held) + len(waiters)
+            eventually(lambda lock=lock, queued=queued: len(lock.contenders()) == queued, "all are queued")
+            for each in held:
+                client.delete(each["path"])
+        tokens += [each.result() for each in waiters]
+        eventually(lambda path=path: not client.exists(path), "ZooKeeper removes the lock")
+        tokens.append(token_of(name))
+        assert tokens == sorted(set(tokens)), name

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import subprocess
 import zipfile
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pytest
 
 COMPAT: Final = Path(__file__).parents[1]
 TOP: Final = COMPAT.parents[1]
-RELEASES: Final = {"0.1.0": "b72b9cb", "071ce48": "071ce48", "0.2.0": "2f97153"}  # oldest first
+RELEASES: Final = {"0.1.0": "b72b9cb", "071ce48": "071ce48", "0.2.0": "2f97153", "0.3.0": "ea9a44b8"}  # oldest first
 
 
 def since(release: str) -> list[str]:
@@ -24,9 +25,29 @@ def since(release: str) -> list[str]:
 
 def inherited(path: Path) -> Path | None:
     """Return a baseline's file, falling back to earlier baselines because unchanged files are stored only once."""
-    names = list(RELEASES)
-    candidates = (COMPAT / name / path.name for name in reversed(names[: names.index(path.parent.name) + 1]))
+    return path if path.exists() else earlier(path)
+
+
+def earlier(path: Path) -> Path | None:
+    """Return the newest version of a baseline's file among the baselines before it."""
+    names, (release, *parts) = list(RELEASES), path.relative_to(COMPAT).parts
+    candidates = (COMPAT.joinpath(name, *parts) for name in reversed(names[: names.index(release)]))
     return next((each for each in candidates if each.exists()), None)
+
+
+def recorded_interface(release: str) -> dict[str, Any]:
+    """Return a baseline's interface. Each ``interface.json`` has only the entries that are new or have changed."""
+    found: dict[str, Any] = {}
+    for name in list(RELEASES)[: list(RELEASES).index(release) + 1]:
+        if (path := COMPAT / name / "interface.json").exists():
+            found = _merged(found, json.loads(path.read_text()))
+    return found
+
+
+def _merged(before: Any, changes: Any) -> Any:
+    if isinstance(before, dict) and isinstance(changes, dict):
+        return before | {key: _merged(before.get(key), value) for key, value in changes.items()}
+    return changes
 
 
 def name_of(dump: Path) -> str:

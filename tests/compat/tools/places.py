@@ -12,7 +12,6 @@ import os
 import shutil
 import sqlite3
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -28,9 +27,10 @@ from zkfence_receivers import (
     S3Receiver,
     SqliteReceiver,
 )
-from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalS3
+from zkfence_receivers.testing import LocalRedis, LocalS3
 
 FOREVER: Final = "5000w"  # retention period that never expires in tests
+WORKER: Final = "compat_worker"  # the name and password of an SQL account
 
 
 class Place(Protocol):
@@ -206,81 +206,105 @@ class Redis:
                 self._client.set(bytes_of(key), bytes_of(value))
 
 
-class Postgres:
-    """A PostgreSQL database, dumped with ``pg_dump``."""
+class _Database:
+    """A database on a shared server, and an account for `WORKER` that has no privileges until a dump grants them."""
 
     _NAME: Final = "compat"
 
-    def __init__(self, server: LocalPostgres) -> None:
+    def __init__(self, server: Any) -> None:
         self._server = server
-        self._dsn = f"{server.dsn} dbname={self._NAME}"
+
+    def execute(self, statement: str, *values: object) -> list[Any]:
+        """Run a statement as the superuser, and return its rows."""
+        with contextlib.closing(self.connect(autocommit=True)) as connection, connection.cursor() as cursor:
+            cursor.execute(statement, values or None)
+            return list(cursor.fetchall()) if cursor.description else []
+
+
+class Postgres(_Database):
+    """A PostgreSQL database, dumped with ``pg_dump``."""
+
+    CALL: Final = "SELECT zkfence."
+
+    @property
+    def url(self) -> str:
+        return f"{self._server.dsn} dbname={self._NAME}"
 
     def open(self) -> PostgresReceiver:
-        return PostgresReceiver(self._dsn)
+        return PostgresReceiver(self.url)
+
+    def connect(self, **options: Any) -> Any:
+        return self._server.connect(dbname=self._NAME, **options)
 
     def make(self) -> None:
         with contextlib.closing(self._server.connect(autocommit=True)) as connection:
             connection.execute(f"DROP DATABASE IF EXISTS {self._NAME} WITH (FORCE)")
             connection.execute(f"CREATE DATABASE {self._NAME}")
+            connection.execute(f"DROP ROLE IF EXISTS {WORKER}; CREATE ROLE {WORKER} LOGIN PASSWORD '{WORKER}'")
 
-    def _execute(self, statement: str, *values: object) -> None:
-        with contextlib.closing(self._server.connect(dbname=self._NAME, autocommit=True)) as connection:
-            connection.execute(statement, values or None)
+    def migrate(self) -> None:
+        with self.open() as store:
+            store.migrate()
 
     def plant(self, resource: str, data: bytes) -> None:
-        self._execute("INSERT INTO zkfence.data VALUES (%s, %s)", resource, data)
+        self.execute("INSERT INTO zkfence.data VALUES (%s, %s)", resource, data)
 
     def dump(self) -> bytes:
-        command = ["pg_dump", "--inserts", "--no-owner", "--schema=zkfence", f"--dbname={self._dsn}"]
+        command = ["pg_dump", "--inserts", "--no-owner", f"--dbname={self.url}"]
         lines = subprocess.run(command, check=True, capture_output=True).stdout.splitlines(keepends=True)
         return b"".join(line for line in lines if not line.startswith(b"\\"))  # drop psql meta-commands
 
     def load(self, dump: bytes) -> None:
         self.make()
-        self._execute(dump.decode())
+        self.execute(dump.decode())
 
 
-class MySQL:
-    """A MySQL database, dumped as SQL statements."""
+class MySQL(_Database):
+    """A MariaDB database, dumped as SQL statements that MySQL also accepts."""
 
-    _NAME: Final = "compat"
+    CALL: Final = "CALL zkfence_"
 
-    def __init__(self, server: LocalMariaDB) -> None:
-        self._server = server
+    @property
+    def url(self) -> str:
+        return self._server.url_at(self._server.port, self._NAME)
 
     def open(self) -> MySQLReceiver:
-        return MySQLReceiver(self._server.url_at(self._server.port, self._NAME))
+        return MySQLReceiver(self.url)
+
+    def connect(self, **options: Any) -> Any:
+        return self._server.connect(database=self._NAME, **options)
 
     def make(self) -> None:
         with contextlib.closing(self._server.connect(autocommit=True)) as connection, connection.cursor() as cursor:
             cursor.execute(f"DROP DATABASE IF EXISTS {self._NAME}")
             cursor.execute(f"CREATE DATABASE {self._NAME}")
+            cursor.execute(f"DROP USER IF EXISTS {WORKER}")
+            cursor.execute(f"CREATE USER {WORKER} IDENTIFIED BY '{WORKER}'")
 
-    @contextlib.contextmanager
-    def _cursor(self) -> Iterator[Any]:
-        connection = self._server.connect(database=self._NAME, autocommit=True)
-        with contextlib.closing(connection), connection.cursor() as cursor:
-            yield cursor
+    def migrate(self) -> None:
+        with self.open() as store:
+            store.migrate(routines=True)
 
     def plant(self, resource: str, data: bytes) -> None:
-        with self._cursor() as cursor:
-            cursor.execute("INSERT INTO zkfence_resources (resource, data) VALUES (%s, %s)", (resource, data))
+        self.execute("INSERT INTO zkfence_resources (resource, data) VALUES (%s, %s)", resource, data)
 
     def dump(self) -> bytes:
         statements = []
-        with self._cursor() as cursor:
-            cursor.execute("SHOW TABLES")
-            for (table,) in cursor.fetchall():
-                cursor.execute(f"SHOW CREATE TABLE {table}")
-                statements.append(cursor.fetchone()[1])
-                cursor.execute(f"SELECT * FROM {table}")
-                for row in cursor.fetchall():
-                    statements.append(cursor.mogrify(f"INSERT INTO {table} VALUES %s", [row]))
+        with contextlib.closing(self.connect()) as connection, connection.cursor() as cursor:
+            for (table,) in self.execute("SHOW TABLES"):
+                statements.append(self.execute(f"SHOW CREATE TABLE {table}")[0][1])
+                rows = self.execute(f"SELECT * FROM {table}")
+                statements += [cursor.mogrify(f"INSERT INTO {table} VALUES %s", [row]) for row in rows]
+        # MariaDB stores a procedure with its /*M! */ comments expanded, which MySQL rejects. So take the statements
+        # that created the procedures from the release that is being recorded.
+        statements += [each for each in MySQLReceiver.migration(routines=True).split("$$\n") if "PROCEDURE" in each]
+        statements += [self.execute(f"SHOW CREATE TRIGGER {row[0]}")[0][2] for row in self.execute("SHOW TRIGGERS")]
+        statements += sorted(each for (each,) in self.execute(f"SHOW GRANTS FOR {WORKER}") if " ON *.* " not in each)
         return to_json(statements)
 
     def load(self, dump: bytes) -> None:
         self.make()
-        with self._cursor() as cursor:
+        with contextlib.closing(self.connect(autocommit=True)) as connection, connection.cursor() as cursor:
             for statement in json.loads(dump):
                 cursor.execute(statement)
 

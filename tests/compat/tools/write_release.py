@@ -6,6 +6,7 @@ Add the release and its commit to `baselines.RELEASES`, then run this on the pac
     git archive COMMIT zkfence receivers pyproject.toml | tar -x -C "$old"
     PYTHONSAFEPATH=1 PYTHONPATH="$old:$old/receivers:." python -m tests.compat.tools.write_release VERSION
 
+Only what differs from the earlier baselines is stored. To record a new format, first add a sample of it to a writer.
 Add programs for the features that are new in the release to ``VERSION/programs``, and run them in `test_programs`.
 """
 
@@ -19,8 +20,9 @@ from . import anonymous  # noqa: F401
 # isort: split
 import zkfence
 
-from .baselines import COMPAT, RELEASES, inherited
+from .baselines import COMPAT, RELEASES
 from .etcd import write_etcd
+from .unchanged import remove_unchanged
 from .write_interface import write_interface
 from .write_staged import write_staged
 from .write_stores import write_stores
@@ -35,17 +37,8 @@ def main(version: str) -> None:
     release.mkdir(exist_ok=True)
     for write in (write_interface, write_stores, write_staged, write_locks, write_etcd, write_wire, write_history):
         write(release)
-    _remove_unchanged(release)
+    remove_unchanged(release)
     print(f"{release}: written by the packages in {Path(zkfence.__file__).parents[1]}")
-
-
-def _remove_unchanged(release: Path) -> None:
-    for path in sorted(release.glob("*.json")):
-        content = path.read_bytes()
-        path.unlink()
-        earlier = inherited(path)
-        if earlier is None or earlier.read_bytes() != content:
-            path.write_bytes(content)
 
 
 if __name__ == "__main__":

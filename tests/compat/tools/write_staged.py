@@ -58,6 +58,9 @@ def _fill(place: places.Staging, store: Any, stragglers: ExitStack) -> dict[str,
     datasets = {"dataset empty": {}, "dataset marker": {"_SUCCESS": b""}, "dataset reset": {"a": BINARY}}
     for name, files in datasets.items():
         places.commit(place, store.claim_dataset(name, stamp(0)), files, allow_empty=True)
+    if isinstance(place, places.Files):  # object stores always keep the path
+        datasets["dataset in place"] = files = _version("current")
+        places.commit(place, store.claim_dataset("dataset in place", stamp(0)), files, keep_path=True)
     store.claim_dataset("dataset reset", Stamp(FORGED, LOCK, "forger"))
     store.reset_mark("dataset reset", expect=FORGED, to=stamp(0).token, reason="forged")
     store.claim_dataset("dataset only claimed", stamp(0))

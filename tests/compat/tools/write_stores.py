@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from obstore.store import MemoryStore
 
-from zkfence_receivers import FileReceiver, Mode, MySQLReceiver, PostgresReceiver, Receiver, Stamp, Token
+from zkfence_receivers import FileReceiver, Mode, Receiver, Stamp, Token
 from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalS3
 
 from ...receivers.object_store.tools.google import google
-from . import outbox, places
+from . import floors, outbox, places, protected
 
 LOCK: Final = "4711c0ffee4711c0ffee4711c0ffee47/reports/7"
 BINARY: Final = bytes(range(256))
@@ -199,10 +199,13 @@ def _empty_place(kind: str, folder: Path, stack: ExitStack) -> places.Place:
 
 
 def write_store(kind: str, place: places.Place, release: Path) -> None:
-    """Write the dump ``KIND.stored`` and its expected content: ``resources.json`` (all kinds) and ``KIND.json``."""
+    """Write the dump ``KIND.stored`` and its expected content.
+
+    That is in ``resources.json`` for all kinds, and in ``KIND.json``, ``.outbox``, ``.protected`` and ``.floors``.
+    """
+    if kind in ("postgres", "mysql"):
+        place.migrate()
     with place.open() as store:
-        if isinstance(store, PostgresReceiver | MySQLReceiver):
-            store.migrate()
         log = RequestLog(store)
         populate(log, place, store)
         common = list(log.last)
@@ -210,6 +213,10 @@ def write_store(kind: str, place: places.Place, release: Path) -> None:
             populate_folders(log, store)
         if kind in ("sqlite", "postgres", "mysql"):
             (release / f"{kind}.outbox").write_bytes(places.to_json(outbox.fill(store)))
+        if kind in ("postgres", "mysql"):
+            (release / f"{kind}.protected").write_bytes(places.to_json(protected.fill(place, store)))
+        if kind in ("sqlite", "postgres", "mysql", "redis"):
+            (release / f"{kind}.floors").write_bytes(places.to_json(floors.retire(store, "Bücher 100%/job-")))
     if isinstance(place, places.Files):
         interrupt(log, place.open)
     dump = place.dump()

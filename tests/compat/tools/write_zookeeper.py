@@ -38,10 +38,14 @@ LOCKS: Final[list[tuple[str, str, str, dict[str, int]]]] = [
     ("FencedReadLock", "/zkfence", "pages", {}),
     ("FencedWriteLock", "/zkfence", "pages", {}),
     ("FencedSemaphore", "/zkfence", "workers", {"permits": 3}),
+    ("FencedLock", "/zkfence", "order-1", {"temporary": True}),
+    ("FencedSemaphore", "/zkfence", "order-2", {"permits": 2, "temporary": True}),
     ("FencedLock", "/apps/raised", "a", {}),
     ("FencedLock", "/apps/adopted", "a", {}),
 ]
 HELD: Final = "held"
+# The contenders of these temporary locks prevent the removal of their container nodes.
+HELD_TEMPORARY: Final = ("temporary, to be removed", "temporary, to be joined")
 _THIS: Final = "tests.compat.tools.write_zookeeper"
 
 
@@ -61,13 +65,14 @@ def write_locks(release: Path) -> None:
         set_counters(ensemble, {earlier: LAST_NUMBER})
         with zkfence.connect(ensemble.hosts) as client:
             tokens = _take_all(client)
+            eventually(lambda: not any("order" in name for name in client.get_children("/zkfence/locks")), "removed")
         with _holder_and_waiter(ensemble.hosts), zkfence.connect(ensemble.hosts) as client:
-            held = [asdict(each) for each in FencedLock(client, HELD).contenders()]
+            held, *temporary = ([asdict(each) for each in lock.contenders()] for lock in _held_locks(client))
         set_counters(ensemble, {later: LAST_NUMBER})
         snapshot = snapshot_of(ensemble)
     (release / "zookeeper.snapshot").write_bytes(snapshot)
     last = {lock: str(token) for lock, token in tokens.items()}
-    found = {"locks": LOCKS, "last": last, "held": held}
+    found = {"locks": LOCKS, "last": last, "held": held, "temporary": dict(zip(HELD_TEMPORARY, temporary, strict=True))}
     (release / "zookeeper.json").write_bytes(places.to_json(found))
 
 
@@ -126,12 +131,21 @@ def _contend(hosts: str, info: str) -> subprocess.Popen[str]:
     return process
 
 
+def _held_locks(client: zkfence.Client, info: str = "") -> list[FencedLock]:
+    return [FencedLock(client, name, info=info, temporary=name != HELD) for name in (HELD, *HELD_TEMPORARY)]
+
+
 def contend(hosts: str, info: str) -> None:
-    """Queue for the lock and block until killed. Runs in a subprocess."""
+    """Queue for the locks and block until killed. Runs in a subprocess."""
     client = zkfence.connect(hosts, session_timeout=SESSION)
-    lock = FencedLock(client, HELD, info=info)
-    threading.Thread(target=lock.acquire, daemon=True).start()
-    eventually(lambda: any(each.info == info for each in lock.contenders()), "it stands in line", within=20)
+
+    def hold(lock: FencedLock) -> None:
+        with lock:
+            threading.Event().wait()
+
+    for lock in _held_locks(client, info):
+        threading.Thread(target=hold, args=[lock], daemon=True).start()
+        eventually(lambda lock=lock: any(each.info == info for each in lock.contenders()), "it is queued", within=20)
     print("there", flush=True)
     signal.pause()
 
