@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import contextlib
 import os
@@ -13,7 +12,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from types import FrameType, TracebackType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kazoo.client import KazooClient
 
@@ -24,6 +23,9 @@ from . import _etcd
 from ._client._client import Client
 from ._logging import get_logger
 from ._session._session import Session
+
+if TYPE_CHECKING:
+    import asyncio  # slow to import, and blocking programs such as `zkfence run` do not need it
 
 _log: Final = get_logger()
 _SERVER_TIMEOUT: Final = 0.5  # seconds to wait for the server to confirm that a session is closed
@@ -270,6 +272,8 @@ class _Task:
     """A signal-safe handle to the task that runs the ``async with`` block."""
 
     def __init__(self) -> None:
+        import asyncio
+
         task = asyncio.current_task()
         assert task is not None
         self._task = task
@@ -294,7 +298,9 @@ class _Task:
 
     def was_cancelled(self, error: BaseException) -> bool:
         """Return whether ``error`` results from `cancel`, and if so, uncancel the task."""
-        if not (self._cancelled and isinstance(error, asyncio.CancelledError)):
+        from asyncio import CancelledError
+
+        if not (self._cancelled and isinstance(error, CancelledError)):
             return False
         self._task.uncancel()
         return True

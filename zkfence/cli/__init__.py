@@ -1,4 +1,4 @@
-"""The ``zkfence`` command. Requires the extra ``zkfence[cli]``.
+"""The ``zkfence`` command. Requires the extra ``zkfence[cli]``. Slow imports are deferred until they are needed.
 
 - ``_app``: the list of commands, which are imported on demand.
 - ``_options``: arguments and options that several commands share.
@@ -10,12 +10,14 @@
 - ``_protect``: ``zkfence receiver protect`` and ``unprotect``.
 - ``_epoch_namespace``: ``zkfence epoch`` and ``zkfence namespace``.
 - ``_retire``, ``_sweep``: ``zkfence receiver retire`` and ``zkfence receiver sweep``.
-- ``_serve``, ``_serve_connection_limit``, ``_serve_metrics``: ``zkfence receiver serve``, the HTTP gateway.
+- ``_serve``, ``_serve_connection_limit``: ``zkfence receiver serve``, the HTTP gateway.
 """
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import gc
 import os
 import sys
 from pathlib import Path
@@ -30,6 +32,7 @@ _EXTRA_PACKAGES: Final = frozenset({"typer", "rich"})
 
 def main() -> None:
     """Run the command line and exit with its status, or with 2 if the ``cli`` extra is not installed."""
+    atexit.register(gc.freeze)  # otherwise the interpreter spends 0.1 s collecting the modules before it exits
     enable_ascii_fallback(sys.stdout)
     _undo_locale_coercion()
     try:

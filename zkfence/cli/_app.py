@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from functools import cache
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache, partialmethod
 from importlib import import_module
-from importlib.metadata import version
 from typing import Annotated, Any, Final
 
 import typer.core
@@ -31,11 +31,12 @@ _COMMANDS: Final = {
 _ARGUMENTS: Final = "zkfence.arguments"
 
 
-def show_page(page: Annotated[str | None, typer.Argument(metavar="PAGE", show_default=False)] = None) -> None:
+def show_page(page: Annotated[str | None, typer.Argument(metavar="PAGE")] = None) -> None:
+    """Show a page of the documentation, or list the pages.
+
+    Pages are rendered on a terminal, and printed as Markdown when piped: zkfence docs locks | less
+    """
     raise typer.Exit(_docs.show(page))
-
-
-show_page.__doc__ = _docs.HELP
 
 
 @cache
@@ -49,6 +50,26 @@ def _load_command(name: str) -> Any:
     else:
         wrapper.command(name, cls=getattr(imported, "Parser", None))(command)
     return typer.main.get_group(wrapper).commands[name]
+
+
+def _convert(parameter: Any, convert_with_typer: Callable[..., Any], ctx: Any, value: Any) -> Any:
+    """Convert the simplest values without typer, which would spend 0.15 s importing pydantic, even for ``None``."""
+    with suppress(Exception):  # typer reports invalid values, and converts all values if its internals differ
+        declared = parameter.type_descriptor
+        if parameter.name == "help" and value is None:
+            value = False  # typer needs no pydantic for a bool
+        elif parameter.callback is None and (value or not parameter.required):
+            if declared.annotation == list[str]:
+                return list(value or ())
+            if value is not None and declared.parameter_info.parser:
+                return declared.parameter_info.parser(value)
+            if value is None or declared.annotation is str:
+                return value
+    return convert_with_typer(parameter, ctx, value)
+
+
+for _kind in (typer.core.TyperArgument, typer.core.TyperOption):
+    _kind.process_value = partialmethod(_convert, _kind.process_value)  # type: ignore[method-assign, assignment]
 
 
 class _LazyCommands(Mapping[str, Any]):
@@ -94,6 +115,8 @@ app: Final = typer.Typer(
 
 def _show_version(requested: bool) -> None:
     if requested:
+        from importlib.metadata import version
+
         typer.echo(f"zkfence {version('zkfence')}")
         raise typer.Exit
 

@@ -7,12 +7,6 @@ import sys
 from pathlib import Path
 from typing import Final
 
-HELP: Final = """\
-Show a page of the documentation, or list the pages.
-
-Pages are rendered on a terminal, and printed as Markdown when piped: zkfence docs locks | less
-"""
-
 _PACKAGE: Final = Path(__file__).parents[1]
 _DIRECTORIES: Final = (_PACKAGE / "docs", _PACKAGE.with_name("docs"))  # in a wheel, and in a checkout
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)  # HTML comments hold test directives

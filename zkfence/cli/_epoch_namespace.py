@@ -19,27 +19,6 @@ from ._zookeeper import with_config, zookeeper
 _MAX_SHOWN: Final = 10  # maximum number of locks listed in text output
 _EXIT_REMAINING = 3
 
-RAISE_HELP: Final = """\
-Raise the tokens of all locks above TOKEN.
-
-Use this after ZooKeeper was restored from a backup (TokenRegressed). It never lowers a token or breaks a lock. Free
-locks are raised immediately. For held locks it waits in the queue, and then lists those that remain. It is safe to
-repeat, and to run while workers are active.
-
-Exit status: 0 if all locks were raised; 1 on failure; 2 for invalid arguments; 3 if some locks remain.
-"""
-ADOPT_HELP: Final = """\
-Give a rebuilt ensemble the namespace id of a lost one.
-
-This fixes WrongNamespace, and raises tokens above TOKEN like `zkfence epoch raise`, with the same exit statuses.
-
-Use it ONLY if the old ensemble is permanently down and its workers are stopped. Two running ensembles with the same id
-grant each lock twice, and stores cannot distinguish them. If a worker is just connected to the wrong ensemble, fix its
-configuration instead.
-
-Run it before starting the workers: resources first claimed under the new ensemble's original id reject them afterwards.
-"""
-
 epoch: Final = typer.Typer(no_args_is_help=True, help="Repair tokens after a ZooKeeper restore.")
 namespace: Final = typer.Typer(no_args_is_help=True, help="Show the namespace id, or recover a lost ensemble's.")
 
@@ -54,7 +33,7 @@ Force = Annotated[bool, typer.Option("--force", help="Proceed even if the safety
 Id = Annotated[str, typer.Option("--id", metavar="ID", help="Id of the lost namespace, from the WrongNamespace error.")]
 
 
-@epoch.command("raise", help=RAISE_HELP)
+@epoch.command("raise")
 @with_config
 def raise_epoch(
     above: Above,
@@ -65,10 +44,18 @@ def raise_epoch(
     force: Force = False,
     as_json: Json = False,
 ) -> None:
+    """Raise the tokens of all locks above TOKEN.
+
+    Use this after ZooKeeper was restored from a backup (TokenRegressed). It never lowers a token or breaks a lock. Free
+    locks are raised immediately. For held locks it waits in the queue, and then lists those that remain. It is safe to
+    repeat, and to run while workers are active.
+
+    Exit status: 0 if all locks were raised; 1 on failure; 2 for invalid arguments; 3 if some locks remain.
+    """
     _RepairCommand(above, config, None, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 
-@namespace.command("adopt", help=ADOPT_HELP)
+@namespace.command("adopt")
 @with_config
 def adopt_namespace(
     namespace_id: Id,
@@ -80,6 +67,17 @@ def adopt_namespace(
     force: Force = False,
     as_json: Json = False,
 ) -> None:
+    """Give a rebuilt ensemble the namespace id of a lost one.
+
+    This fixes WrongNamespace, and raises tokens above TOKEN like `zkfence epoch raise`, with the same exit statuses.
+
+    Use it ONLY if the old ensemble is permanently down and its workers are stopped. Two running ensembles with the same
+    id grant each lock twice, and stores cannot distinguish them. If a worker is just connected to the wrong ensemble,
+    fix its configuration instead.
+
+    Run it before starting the workers: resources first claimed under the new ensemble's original id reject them
+    afterwards.
+    """
     _RepairCommand(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 

@@ -11,8 +11,6 @@ from itertools import islice
 from typing import Annotated, Any, Final
 
 import typer
-from rich.live import Live
-from rich.text import Text
 
 from zkfence_receivers.words import Token
 
@@ -64,7 +62,6 @@ Expect = Annotated[
         "--expect",
         metavar="TOKEN",
         parser=parse_token,
-        show_default=False,
         help="The holder's token, as printed by `locks show`.  [required]",
     ),
 ]
@@ -100,6 +97,9 @@ def list_locks(config: Config, pattern: Pattern = "*", watch: Watch = False, as_
 
 
 def _watch(fetch: Callable[[], Overview]) -> None:
+    from rich.live import Live
+    from rich.text import Text
+
     with suppress(KeyboardInterrupt), Live(auto_refresh=False) as screen:
         while True:
             started = time.monotonic()

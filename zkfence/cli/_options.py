@@ -70,7 +70,6 @@ Expect = Annotated[
         "--expect",
         metavar="TOKEN",
         parser=parse_token,
-        show_default=False,
         help="The mark's current token, as printed by `show`.  [required]",
     ),
 ]
@@ -82,10 +81,7 @@ Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason, f
 StampJson = Annotated[
     str | None,
     typer.Option(
-        "--stamp",
-        metavar="JSON",
-        show_default=False,
-        help="A grant's stamp from Stamp.to_json(), or - to read it from standard input.",
+        "--stamp", metavar="JSON", help="A grant's stamp from Stamp.to_json(), or - to read it from standard input."
     ),
 ]
 Lock = Annotated[
@@ -93,7 +89,6 @@ Lock = Annotated[
     typer.Option(
         "--lock",
         metavar="ID/NAME",
-        show_default=False,
         help="Lock that guards the resource: <namespace id>/<lock name>. `zkfence namespace id` prints the id.",
     ),
 ]

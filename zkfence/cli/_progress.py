@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+import rich  # noqa: F401  # report a missing extra before the command starts
 
 
 @contextmanager
@@ -16,10 +15,14 @@ def progress(description: str) -> Iterator[Callable[..., None]]:
     The bar disappears when the counts are equal, so that the command can print again. An optional third argument
     starts a new bar with that description.
     """
+    from rich.console import Console
+
     console = Console(stderr=True)
     if not console.is_interactive:
         yield lambda *_: None
         return
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=console, transient=True, redirect_stdout=False) as bar:
         bar.add_task(description, total=None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import stat
 import subprocess
@@ -11,9 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import IO, Annotated, Final
 
+import rich  # noqa: F401  # report a missing extra before the command starts
 import typer
-from rich.console import Console
-from rich.progress import BarColumn, DownloadColumn, Progress, TimeElapsedColumn, TransferSpeedColumn
 
 from zkfence_receivers import Handle, Receiver, Stamp, Token, UnsafeStore, ZkfenceError, open_receiver
 from zkfence_receivers._urls._open import open_url
@@ -33,8 +33,7 @@ Parser = WrapperCommand  # `_app` uses this attribute as the command class
 
 def put(
     words: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="COMMAND", help="Command that prints the data, after --.", show_default=False),
+        list[str] | None, typer.Argument(metavar="COMMAND", help="Command that prints the data, after --.")
     ] = None,
 ) -> None:
     """Write to the resource that `zkfence run --store` has claimed.
@@ -65,12 +64,8 @@ def put(
 
 
 def get(
-    resource: Annotated[
-        str, typer.Argument(metavar="RESOURCE", envvar="ZKFENCE_RESOURCE", help="Resource name.", show_default=False)
-    ],
-    url: Annotated[
-        str, typer.Option("--store", envvar=_RUN_STORE, metavar="URL", help="Store URL.", show_default=False)
-    ],
+    resource: Annotated[str, typer.Argument(metavar="RESOURCE", envvar="ZKFENCE_RESOURCE", help="Resource name.")],
+    url: Annotated[str, typer.Option("--store", envvar=_RUN_STORE, metavar="URL", help="Store URL.")],
     path: Annotated[
         bool, typer.Option("--path", help="Print the path or URL of the current version instead of its data.")
     ] = False,
@@ -127,9 +122,14 @@ def _copy_output(command: list[str], target: IO[bytes]) -> None:
 
 
 def _copy(source: IO[bytes], target: IO[bytes], total: int | None) -> None:
+    if not os.isatty(2) or target.isatty():
+        shutil.copyfileobj(source, target, _CHUNK_SIZE)
+        return
+    from rich.console import Console
+    from rich.progress import BarColumn, DownloadColumn, Progress, TimeElapsedColumn, TransferSpeedColumn
+
     columns = BarColumn(), DownloadColumn(binary_units=True), TransferSpeedColumn(), TimeElapsedColumn()
-    console = Console(stderr=True, quiet=not os.isatty(2) or target.isatty())
-    with Progress(*columns, console=console, disable=console.quiet, redirect_stdout=False) as progress:
+    with Progress(*columns, console=Console(stderr=True), redirect_stdout=False) as progress:
         task = progress.add_task("", total=total)
         while chunk := source.read(_CHUNK_SIZE):
             target.write(chunk)

@@ -17,9 +17,7 @@ from ._progress import progress
 from ._stores import StoreAdapter
 from ._zookeeper import with_config, zookeeper
 
-LockPrefix = Annotated[
-    str, typer.Argument(metavar="PREFIX", show_default=False, help="Start of the lock names, such as order-.")
-]
+LockPrefix = Annotated[str, typer.Argument(metavar="PREFIX", help="Start of the lock names, such as order-.")]
 AllUpgraded = Annotated[
     bool,
     typer.Option(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio.constants
 import ipaddress
 import signal
 import socket
@@ -23,10 +22,10 @@ from zkfence_receivers._shared._secrets import Renewable
 from zkfence_receivers._urls._open import GATEWAY_KEY, gateway_key
 
 from .._admin._locks import is_current
+from .._client._hosts import host_and_port
 from .._config._settings import Config
 from .._connect import open_client
 from ._output import fail
-from ._serve_metrics import serve_metrics
 from ._stores import StoreAdapter
 from ._zookeeper import with_config
 
@@ -36,21 +35,14 @@ _SHUTDOWN_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 Listen = Annotated[
     str,
     typer.Option(
-        "--listen",
-        metavar="HOST:PORT",
-        help="Address to listen on ([::1]:8700 for IPv6). Port 0 selects a free port.",
-        show_default=True,
+        "--listen", metavar="HOST:PORT", help="Address to listen on ([::1]:8700 for IPv6). Port 0 selects a free port."
     ),
 ]
 Tls = Annotated[
-    Path | None,
-    typer.Option("--tls", metavar="PEM", show_default=False, help="Serve HTTPS with this certificate and key file."),
+    Path | None, typer.Option("--tls", metavar="PEM", help="Serve HTTPS with this certificate and key file.")
 ]
 Metrics = Annotated[
-    str | None,
-    typer.Option(
-        "--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics at this address.", show_default=False
-    ),
+    str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics at this address.")
 ]
 MaxBytes = Annotated[
     int, typer.Option("--max-bytes", min=1, help="Maximum request body size. Bodies are buffered in memory.")
@@ -110,6 +102,8 @@ def _serve(
             f"{GATEWAY_KEY}, or listen on 127.0.0.1."
         )
     try:
+        import asyncio.constants
+
         import uvicorn
 
         from zkfence_receivers import gateway
@@ -152,7 +146,7 @@ def _serve(
 
         for signum in _SHUTDOWN_SIGNALS:
             signal.signal(signum, request_exit)  # uvicorn replaces this handler, and calls it again after shutdown
-        metrics_url = None if metrics_address is None else serve_metrics(*metrics_address)
+        metrics_url = None if metrics_address is None else _serve_metrics(*metrics_address)
         typer.echo(f"serving {where} at {'http' if tls is None else 'https'}://{address}", err=True)
         if metrics_url is not None:
             typer.echo(f"metrics are at {metrics_url}", err=True)
@@ -160,6 +154,24 @@ def _serve(
         # Python removes its handlers before it exits, so a repeated signal would turn a clean shutdown into a kill.
         for signum in _SHUTDOWN_SIGNALS:
             signal.signal(signum, signal.SIG_IGN)
+
+
+def _serve_metrics(host: str, port: int) -> str:
+    """Start collecting metrics, serve them over HTTP in a thread, and return their URL."""
+    try:
+        from opentelemetry.exporter.prometheus import PrometheusMetricReader
+        from opentelemetry.sdk.metrics import MeterProvider
+        from prometheus_client import start_http_server
+
+        from zkfence import telemetry
+    except ImportError:
+        fail("--metrics needs OpenTelemetry: pip install 'zkfence[metrics]'")
+    telemetry.start(meter_provider=MeterProvider([PrometheusMetricReader(scope_info_enabled=False)]))
+    try:
+        server, _ = start_http_server(port, host)
+    except OSError as error:
+        fail(f"--metrics: {error}")
+    return f"http://{host_and_port(host, server.server_port)}/metrics"
 
 
 def _tls_context(path: Path) -> ssl.SSLContext:

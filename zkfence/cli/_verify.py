@@ -6,7 +6,7 @@ import json
 from collections import Counter
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple, NoReturn
+from typing import Annotated, Final, NamedTuple
 
 import typer
 from rich.box import SIMPLE_HEAD
@@ -30,7 +30,6 @@ ZooKeeper = Annotated[
     typer.Option(
         "--zk-log",
         metavar="DIRECTORY",
-        show_default=False,
         help="Data directory of a ZooKeeper server, used to also check the order of grants. "
         "If servers were killed during the run, repeat the option for each server.",
     ),
@@ -61,10 +60,6 @@ def verify(histories: Histories, zk_log: ZooKeeper = None, as_json: Json = False
         typer.echo(json.dumps(_as_dict(history, report), indent=2))
     else:
         _show(history, report, zk_log or [])
-    _exit(report)
-
-
-def _exit(report: Report) -> NoReturn:
     raise typer.Exit(_EXIT_VIOLATIONS if report.violations else 0)
 
 

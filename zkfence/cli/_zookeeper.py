@@ -56,7 +56,7 @@ def _option(name: str) -> inspect.Parameter:
     flag, metavar, text = _FLAGS[name]
     default = "(the namespace's)" if name == "acl" else getattr(Config, name, None)
     notes = f"env var: {VARIABLES[name]}" + (f"; default: {default}" if default else "")
-    option = typer.Option(flag, metavar=metavar, show_default=False, help=f"{text}  [{notes}]")
+    option = typer.Option(flag, metavar=metavar, help=f"{text}  [{notes}]")
     annotation = Annotated[str | None, option] if metavar else Annotated[bool | None, option]
     return inspect.Parameter(f"zk_{name}", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
 

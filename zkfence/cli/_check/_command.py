@@ -33,10 +33,7 @@ _MAX_TIMEOUT: Final = 86_400.0  # seconds
 _UNWRAPPED_WIDTH: Final = 100_000  # columns
 _NAME_WIDTH: Final = 18  # columns
 
-Address = Annotated[
-    str | None,
-    typer.Argument(metavar="ADDRESS", show_default=False, help="URL or path of a store to check as well."),
-]
+Address = Annotated[str | None, typer.Argument(metavar="ADDRESS", help="URL or path of a store to check as well.")]
 Timeout = Annotated[
     float, typer.Option("--timeout", parser=parse_duration, metavar="DURATION", help="Time limit for the whole check.")
 ]

@@ -28,16 +28,13 @@ from ._timeline import Timeline
 
 def demo(
     receiver: Annotated[
-        StoreKind | None,
-        typer.Option(help="Store the reports in files (the default) or in Redis.", show_default=False),
+        StoreKind | None, typer.Option(help="Store the reports in files (the default) or in Redis.")
     ] = None,
     redis: Annotated[
-        str | None,
-        typer.Option(metavar="URL", help="Use an existing Redis server (redis://host:port/0).", show_default=False),
+        str | None, typer.Option(metavar="URL", help="Use an existing Redis server (redis://host:port/0).")
     ] = None,
     zk: Annotated[
-        str | None,
-        typer.Option(metavar="HOSTS", help="Use an existing ZooKeeper (host:port,host:port).", show_default=False),
+        str | None, typer.Option(metavar="HOSTS", help="Use an existing ZooKeeper (host:port,host:port).")
     ] = None,
     session_timeout: Annotated[
         float,

@@ -39,10 +39,7 @@ Timeout = Annotated[
     ),
 ]
 NoWait = Annotated[bool, typer.Option("--no-wait", help="Exit with status 124 immediately if the lock is held.")]
-Permits = Annotated[
-    int | None,
-    typer.Option("--permits", min=1, metavar="N", show_default=False, help="Use a semaphore with N permits."),
-]
+Permits = Annotated[int | None, typer.Option("--permits", min=1, metavar="N", help="Use a semaphore with N permits.")]
 Temporary = Annotated[bool, typer.Option("--temporary", help="Let ZooKeeper remove the lock's nodes once it is idle.")]
 Info = Annotated[
     str | None,
@@ -53,10 +50,7 @@ Info = Annotated[
 StoreAddress = Annotated[
     str | None,
     typer.Option(
-        "--store",
-        metavar="URL",
-        show_default=False,
-        help="Store or gateway in which to claim a resource before the command starts.",
+        "--store", metavar="URL", help="Store or gateway in which to claim a resource before the command starts."
     ),
 ]
 Resource = Annotated[

@@ -68,6 +68,10 @@ def reap() -> Iterator[tuple[int, int]]:
 
 def descendants(exclude: Set[int] = frozenset()) -> set[int]:
     """Return the pids of all descendants, including zombies, except the subtrees of ``exclude``. Needs ``/proc``."""
+    try:  # reading all of /proc is slow, and usually finds nothing
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except (ChildProcessError, AttributeError):  # there are no children, or this is macOS, which has no /proc either
+        return set()
     children = defaultdict(set)
     for entry in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):  # the process has just exited

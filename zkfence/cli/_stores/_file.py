@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
-from zkfence_receivers import FileReceiver, MemoryReceiver
+from zkfence_receivers import MemoryReceiver
 from zkfence_receivers._mounts import mounted_in
 from zkfence_receivers.words import encode_component
 
@@ -65,6 +65,8 @@ class FileStore(StoreAdapter):
 
     def inspect(self) -> StoreReport:
         """Check that a directory supports durable claims. A directory that is not a store yet is left unchanged."""
+        from zkfence_receivers import FileReceiver
+
         found = check_mount(self._directory, sqlite=False, asserted=self._asserted)
         if mounted := sorted(mounted_in(found.facts["folder"])):
             found.warnings.append(f"these entries are mount points and cannot be resources: {', '.join(mounted)}")
