@@ -33,6 +33,7 @@ from kazoo.security import CREATOR_ALL_ACL
 
 import zkfence
 from tests.tools.waiting import eventually, time_limit
+from zkfence._client import _client, _compat
 from zkfence._client._connection import BatchingConnection, PingTimer
 from zkfence.testing import LocalEnsemble
 
@@ -312,12 +313,18 @@ def test_xid_wraps_around(zk: zkfence.Client, zkfence_namespace: str) -> None:
     assert zk._connection._xid == 4
 
 
-def test_idle_session_is_kept_alive(connect: Connect, zkfence_namespace: str) -> None:
-    client = connect(session_timeout=4.0)
-    session = client.client_id
+@pytest.mark.slow
+def test_idle_session_is_kept_alive(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first client uses zkfence's I/O loop, and the second one kazoo's."""
+    clients = [connect(session_timeout=4.0)]
+    monkeypatch.setattr(_compat.kazoo, "__version__", "2.99.0")
+    monkeypatch.setattr(_client, "_warned", True)
+    clients.append(connect(session_timeout=4.0))
+    assert [isinstance(client._connection, BatchingConnection) for client in clients] == [True, False]
+    sessions = [client.client_id for client in clients]
     time.sleep(5)  # the 4 s session timeout tolerates a ping that is over 2 s late
-    assert client.exists(zkfence_namespace) is None
-    assert client.client_id == session
+    assert all(client.exists("/") for client in clients)
+    assert [client.client_id for client in clients] == sessions
 
 
 def test_session_is_kept_alive_while_only_receiving_events(connect: Connect, zkfence_namespace: str) -> None:

@@ -6,7 +6,6 @@ import contextlib
 import logging
 import socket
 import threading
-import time
 from collections.abc import Callable
 
 import pytest
@@ -89,14 +88,6 @@ def test_large_response(connect: Connect, zkfence_namespace: str) -> None:
     data = bytes(1_000_000)
     client.create(zkfence_namespace, data)
     assert client.get(zkfence_namespace)[0] == data
-
-
-def test_idle_session_is_kept_alive(connect: Connect) -> None:
-    client = connect(session_timeout=4.0)
-    session = client.client_id
-    time.sleep(5)  # the 4 s session timeout tolerates a ping that is over 2 s late
-    assert client.exists("/") is not None
-    assert client.client_id == session
 
 
 def test_paused_server_blocks_neither_async_requests_nor_stop(killable: LocalEnsemble, connect: Connect) -> None:

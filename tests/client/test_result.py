@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from kazoo.handlers.threading import KazooTimeoutError
 
+from tests.tools.waiting import eventually
 from zkfence._client._handler import Handler
 from zkfence._client._result import Result
 
@@ -26,13 +27,11 @@ def handler() -> Iterator[Handler]:
 def test_all_waiters_get_value(handler: Handler) -> None:
     result = handler.async_result()
     got: list[object] = []
-    threads = [threading.Thread(target=lambda: got.append(result.get(timeout=60))) for _ in range(5)]
-    for thread in threads:
-        thread.start()
+    for _ in range(5):  # without a timeout, after which they would find the value even if they were not woken
+        threading.Thread(target=lambda: got.append(result.get()), daemon=True).start()
+    eventually(lambda: len(result._waiters) == 5, "all threads wait")
     result.set("x")
-    for thread in threads:
-        thread.join()
-    assert got == ["x"] * 5
+    eventually(lambda: got == ["x"] * 5, "all threads are woken")
     assert result.get() == result.get_nowait() == result.value == "x"
     assert result.ready()
     assert result.successful()
@@ -59,7 +58,7 @@ def test_wait_and_get_time_out(handler: Handler) -> None:
         result.get(timeout=0.05)
     with pytest.raises(KazooTimeoutError):
         result.get_nowait()
-    assert 0.09 < time.monotonic() - started < 5
+    assert time.monotonic() - started > 0.09
     result.set(1)  # waiters that timed out must not break set()
     assert result.get() == 1
 
@@ -73,18 +72,25 @@ def test_result_set_just_before_wait_is_not_missed(handler: Handler) -> None:
             super().append(waiter)
 
     result._waiters = Waiters()
-    started = time.monotonic()
-    assert result.get(timeout=60) == 1
-    assert time.monotonic() - started < 5
+    assert_get_returns(result)
 
 
 def test_concurrent_set_and_get_lose_no_wakeup(handler: Handler) -> None:
-    for _ in range(300):
-        result = handler.async_result()
-        setter = threading.Thread(target=result.set)
-        setter.start()
-        result.get(timeout=60)
-        setter.join()
+    """The result is set after the waiter's last check, and before it blocks."""
+    result = handler.async_result()
+
+    class Timeout(float):
+        def __lt__(self, other: float) -> bool:  # called while the timeout is clamped to zero
+            result.set(1)
+            return False
+
+    assert_get_returns(result, Timeout(threading.TIMEOUT_MAX))
+
+
+def assert_get_returns(result: Result, timeout: float | None = None) -> None:
+    got: list[object] = []
+    threading.Thread(target=lambda: got.append(result.get(timeout=timeout)), daemon=True).start()
+    eventually(lambda: got == [1], "get() returns")
 
 
 def test_callbacks_run_once_in_completion_thread(handler: Handler) -> None:

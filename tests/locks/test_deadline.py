@@ -163,19 +163,6 @@ def test_remaining_time_decreases_in_outage_and_recovers_with_heartbeat(
         assert grant.remaining() == 0
 
 
-def test_release_returns_during_outage_and_node_is_deleted_later(server: LocalEnsemble, zkfence_namespace: str) -> None:
-    """The node is removed either by the background deletion or by session expiry."""
-    with zkfence.connect(server.hosts, session_timeout=MAX_TIMEOUT) as client:
-        lock = FencedLock(client, "a", namespace=zkfence_namespace)
-        grant = lock.acquire()
-        counter = grant.path.rpartition("/")[0]
-        with paused(server):
-            grant.release()
-        eventually(lambda: client.connected, "the client reconnects")
-        lock.acquire(timeout=60).release()
-        eventually(lambda: client.get_children(counter) == [], "the node is deleted")
-
-
 def test_grant_survives_leader_failover(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
     with zkfence.connect(ensemble3.hosts, session_timeout=20.0) as client:
         with FencedLock(client, "a", namespace=zkfence_namespace).acquire() as grant:

@@ -91,20 +91,6 @@ def test_waiters_are_served_after_server_restart(
         assert contenders(client, zkfence_namespace) == []
 
 
-def test_release_returns_during_outage_and_cleans_up_later(ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
-    with zkfence.connect(ensemble.hosts, session_timeout=3.0) as client:
-        lock = FencedLock(client, "a", namespace=zkfence_namespace)
-        grant = lock.acquire()
-        ensemble.nodes[0].kill()
-        eventually(lambda: not client.connected, "the client is disconnected")
-        grant.release()  # blocks for at most one session timeout
-        ensemble.nodes[0].restart()
-        ensemble.wait_for_quorum()
-        with zkfence.connect(ensemble.hosts) as another:
-            FencedLock(another, "a", namespace=zkfence_namespace).acquire(timeout=60).release()
-            eventually(lambda: contenders(another, zkfence_namespace) == [], "no node is left")
-
-
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_skipped_response_is_fatal_for_plain_kazoo_client(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch

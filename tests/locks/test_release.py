@@ -13,7 +13,7 @@ from tests.tools.proxy import CREATE2, DELETE, Proxy, of
 from tests.tools.waiting import eventually, time_limit
 from zkfence import FencedLock, FencedReadLock, LockTimeout, NotConnected
 from zkfence._locks import _grant
-from zkfence._session import _lease
+from zkfence._session import _driver, _lease, _orphaned_nodes
 from zkfence._session._driver import leave_later
 from zkfence.testing import LocalEnsemble
 
@@ -72,6 +72,26 @@ def test_release_during_outage_times_out_and_continues_in_background(
     eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
     with lock.acquire(timeout=60) as again:
         assert again.token > grant.token
+
+
+def test_release_returns_during_outage_and_node_is_deleted_later(
+    lock: FencedLock, proxy: Proxy, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Session expiry and the removal of orphaned nodes would also delete the node, so the test excludes both."""
+    grant, client, leave = lock.acquire(), lock._session.client, _driver._leave
+    session_id = client.client_id[0]
+    _orphaned_nodes._unsupported.add(lock._session)
+    proxy.refuse()
+    eventually(lambda: not client.connected, "the client is disconnected")
+    with monkeypatch.context() as patch:  # time out now, instead of when the session expires
+        patch.setattr(_driver, "_leave", lambda session, attempts, _: leave(session, attempts, session.now()))
+        grant.release()
+    assert nodes.contenders("a") == [grant.path]
+
+    proxy.heal()
+
+    eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
+    assert client.client_id[0] == session_id
 
 
 def test_timeout_during_outage_defers_node_cleanup(
