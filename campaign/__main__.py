@@ -22,7 +22,7 @@ from zkfence.verify import Recorder
 from . import _namespace
 from ._environment import open_environment
 from ._faults import name_of, skip_reason
-from ._final_checks import final_checks
+from ._final_checks import await_progress, final_checks
 from ._html import PAGE
 from ._nemesis import Nemesis
 from ._network import can_lose_packets
@@ -97,10 +97,16 @@ def _campaign(options: Options, facts: dict[str, str], console: Console) -> RunI
             mix=options.mix,
         ) as env,
     ):
-        task = progress.add_task("")
+        task = progress.add_task("starting the workers")
         nemesis = Nemesis(env, recorder, lambda label: progress.update(task, description=label))
         env.workers.start_missing()
         env.program_workers.start_missing()
+        # Faults rely on what the workers create, such as the namespace in a backup or the store on the small disk.
+        if stalled := await_progress(env):
+            env.workers.restart_crashed()
+            env.program_workers.restart_crashed()
+            problems = [*stalled, *env.workers.crashes, *env.program_workers.crashes]
+            raise RuntimeError("\n".join(["the workers failed before the first fault:", *problems]))
         skipped = {fault: reason for fault in options.faults if (reason := skip_reason(fault, env))}
         if skipped:
             facts = {

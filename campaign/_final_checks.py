@@ -30,8 +30,7 @@ def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
     """Run all checks and yield a message for each problem. Call this after all faults have ended."""
     env.workers.restart_crashed()
     env.program_workers.restart_crashed()
-    yield from _starved_workers(env)
-    yield from _stuck_programs(env)
+    yield from (f"{each} after the last fault" for each in await_progress(env))
     # a short run may not have exercised every counter yet
     wait_until(lambda: not Tally.load(env.folder).missing, _TIMEOUT, every=0.5)
     env.worker_options.stop_file.touch()
@@ -52,6 +51,11 @@ def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
         yield from workers.crashes
 
 
+def await_progress(env: Environment) -> list[str]:
+    """Wait until every worker has acquired a lock or completed a job. Return a message for each that timed out."""
+    return [*_starved_workers(env), *_stuck_programs(env)]
+
+
 def _stuck_programs(env: Environment) -> Iterator[str]:
     """Report workers that a fault left unable to write, for example because of a broken ORM session."""
     succeeded = {
@@ -61,7 +65,7 @@ def _stuck_programs(env: Environment) -> Iterator[str]:
     wait_until(lambda: all(condition() for condition in succeeded.values()), _TIMEOUT, every=0.2)
     for name, condition in succeeded.items():
         if not condition():
-            yield f"{name} completed no job within {_TIMEOUT:g} s after the last fault"
+            yield f"{name} completed no job within {_TIMEOUT:g} s"
 
 
 def _starved_workers(env: Environment) -> Iterator[str]:
@@ -80,7 +84,7 @@ def _starved_workers(env: Environment) -> Iterator[str]:
 
     wait_until(all_served, _TIMEOUT, every=0.2)
     for name in waiting:
-        yield f"{name} acquired no lock within {_TIMEOUT:g} s after the last fault"
+        yield f"{name} acquired no lock within {_TIMEOUT:g} s"
 
 
 def _journals(history: Path, worker: str) -> Iterator[Path]:

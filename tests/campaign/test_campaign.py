@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from campaign._programs import PROGRAMS
+from zkfence.verify import read_history
 
 ROOT = Path(__file__).parents[2]
 
@@ -66,6 +67,18 @@ def test_campaign_detects_unfenced_writer_if_triggers_are_disabled(tmp_path):
     results = json.loads((tmp_path / "results.json").read_text())
     assert any(each.startswith("unfenced write") for each in results["programs"]["rogue"]["violations"])
     assert any(each.startswith("postgres: lost update") for each in results["complaints"])
+
+
+@pytest.mark.slow
+def test_faults_start_after_every_worker_has_acquired_a_lock(tmp_path):
+    """With ``--once`` there is no pause before the restore, whose backup must already contain the namespace."""
+    faults = "restored-ensemble,stale-writers"
+    result = campaign(tmp_path, "--once", "--workers", "4", "--stores", "files", "--faults", faults)
+    assert result.returncode == 0, result.stdout + result.stderr
+    operations = read_history(tmp_path / "history").operations
+    first_fault = min(each.invoked for each in operations if each.action == "fault")
+    grants = [each for each in operations if (each.action, each.outcome) == ("acquire", "ok")]
+    assert len({each.process for each in grants if each.completed < first_fault}) == 4
 
 
 def test_output_directory_in_use_is_rejected(tmp_path: Path) -> None:
