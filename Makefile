@@ -2,12 +2,13 @@
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
-.PHONY: help setup test-setup demo test test-current test-fallback test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
+.PHONY: help setup test-setup full-setup demo test test-all test-current test-fallback test-lowest lint long simulate exhaust mutants mutation-test campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
 # Most tests spend their time waiting for servers. Each file runs in one process, and each process has separate servers.
 # Files run in name order, because the last ones are short.
 PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
+SHARED_CLASSES := JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"'
 SEEDS ?= 20000
 MINUTES ?= 10
 TESTS ?= tests/receivers
@@ -32,28 +33,35 @@ help: ## Show this help
 setup: ## Install missing system packages (needs root or sudo) and create .venv from constraints.txt
 	@scripts/setup.sh
 
-test-setup: # also installs the servers that the tests need
+test-setup: # also installs the linters, and what the first tier of tests needs
 	@scripts/setup.sh test
+
+full-setup: # also installs what all other tests, the benchmarks and the docs need
+	@scripts/setup.sh all
 
 demo: setup ## Run the fencing demo on a real ZooKeeper
 	@$(BIN)/zkfence demo $(ARGS)
 
-test: test-setup ## Run the linters and all tests except those marked long
+test: test-setup ## Run the linters and the first tier of tests (4 minutes)
 	@$(MAKE) --no-print-directory --jobs 2 lint build/zookeeper.jsa build/collected
-	JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"' $(BIN)/python -m pytest $(PARALLEL) $(ARGS)
+	$(SHARED_CLASSES) $(BIN)/python -m pytest $(PARALLEL) --tier=first $(ARGS)
 
-test-current: test-setup ## Run the lock, receiver and ORM tests on the newest servers (needs micromamba and Debian)
+test-all: full-setup ## Also run the second tier: slow tests, compatibility, packaging, examples and containers
+	@$(MAKE) --no-print-directory --jobs 2 lint build/zookeeper.jsa build/collected
+	$(SHARED_CLASSES) $(BIN)/python -m pytest $(PARALLEL) $(ARGS)
+
+test-current: full-setup ## Run the lock, receiver and ORM tests on the newest servers (needs micromamba and Debian)
 	@mkdir -p build
 	@scripts/current-servers.sh >build/current-servers.env
 	@. build/current-servers.env && $(MAKE) --no-print-directory build/current-zookeeper.jsa
 	. build/current-servers.env && JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/current-zookeeper.jsa"' \
 		$(BIN)/python -m pytest $(PARALLEL) $(CURRENT_TESTS) $(ARGS)
 
-test-fallback: test-setup ## Run the lock tests as if kazoo had an unknown version
+test-fallback: full-setup ## Run the lock tests as if kazoo had an unknown version
 	PYTHONPATH=tests/tools/next_kazoo $(BIN)/python -m pytest $(PARALLEL) tests/locks tests/locks_async tests/session $(ARGS)
 
 # Old releases use deprecated parts of their own dependencies.
-test-lowest: test-setup build/uv/bin/uv ## Run TESTS=tests/receivers with the lowest allowed dependency versions (needs the network)
+test-lowest: full-setup build/uv/bin/uv ## Run TESTS=tests/receivers with the lowest allowed dependency versions (needs the network)
 	scripts/lowest.sh
 	build/lowest/bin/python -m pytest -W default::DeprecationWarning $(PARALLEL) $(TESTS) $(ARGS)
 
@@ -65,7 +73,7 @@ build/uv/bin/uv: | setup
 # Compiles the tests once, while mypy runs, instead of once in every worker. The test run reports any errors.
 build/collected: | test-setup
 	@mkdir -p build
-	@$(BIN)/python -m pytest --collect-only --quiet >$@ 2>&1 || true
+	@$(BIN)/python -m pytest --collect-only --quiet --tier=first >$@ 2>&1 || true
 
 # A class data sharing archive, which makes each of the tests' hundred ZooKeeper servers start a third faster.
 build/zookeeper.jsa build/current-zookeeper.jsa: | test-setup
@@ -74,56 +82,59 @@ build/zookeeper.jsa build/current-zookeeper.jsa: | test-setup
 		servers.start(); servers.stop(); servers.close()'
 build/current-zookeeper.jsa: scripts/current-servers.sh
 
-lint: setup ## Run ruff, mypy and the import contracts
+lint: test-setup ## Run ruff, mypy and the import contracts
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 
-long: test-setup ## Run the tests marked long
+long: full-setup ## Run the tests marked long
 	$(BIN)/python -m pytest -m long $(ARGS)
 
-campaign: test-setup ## Run workers on real servers under fault injection for MINUTES=10, then verify the history
+campaign: full-setup ## Run workers on real servers under fault injection for MINUTES=10, then verify the history
 	@$(BIN)/python -m campaign --minutes $(MINUTES) $(ARGS)
 
 soak: ## Run the campaign for an hour
 	@$(MAKE) --no-print-directory campaign MINUTES=60
 
-bounds: test-setup ## Measure failover and lock-loss notification times (1 minute)
+bounds: full-setup ## Measure failover and lock-loss notification times (1 minute)
 	@$(BIN)/python -m campaign.bounds $(ARGS)
 
-kill-stores: test-setup ## Kill every store ZKFENCE_KILLS=50 times under load and check durability (10 minutes)
+kill-stores: full-setup ## Kill every store ZKFENCE_KILLS=50 times under load and check durability (10 minutes)
 	$(BIN)/python -m pytest --numprocesses 2 --dist load -m long tests/kill_stores $(ARGS)
 
-simulate: setup ## Simulate the lock protocol and the admission rule with SEEDS=20000 random fault schedules
+simulate: test-setup ## Simulate the lock protocol and the admission rule with SEEDS=20000 random fault schedules
 	@$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)
 
-exhaust: setup ## Check every schedule of small configurations, up to two or three deviations
+exhaust: test-setup ## Check every schedule of small configurations, up to two or three deviations
 	@$(BIN)/python -m tests.simulation.exhaust $(ARGS)
 
-mutants: setup ## Check that the simulator detects each injected bug within SEEDS=20000 runs
+mutants: test-setup ## Check that the simulator detects each injected bug within SEEDS=20000 runs
 	@$(BIN)/python -m tests.simulation.hunt --seeds $(SEEDS) $(ARGS)
 
-power-loss: test-setup ## Simulate power loss for files, SQLite and Redis on loop devices (needs root)
+mutation-test: test-setup build/zookeeper.jsa ## Count how many of 40 sampled one-line bugs `make test` detects; ARGS="--seed N" (20 minutes)
+	@$(SHARED_CLASSES) $(BIN)/python scripts/mutation_test.py $(ARGS)
+
+power-loss: full-setup ## Simulate power loss for files, SQLite and Redis on loop devices (needs root)
 	$(BIN)/python scripts/power_loss.py $(ARGS)
 
 bench-locks: ## Compare lock performance with kazoo and Curator; writes to build/bench-locks (8 minutes)
 	@scripts/setup.sh bench
 	@$(BIN)/python -m benchmarks.locks $(ARGS)
 
-bench-receivers: test-setup ## Compare fenced and unfenced writes at equal durability (13 minutes)
+bench-receivers: full-setup ## Compare fenced and unfenced writes at equal durability (13 minutes)
 	@$(BIN)/python -m benchmarks.receivers $(ARGS)
 
-bench-large-data: test-setup ## Compare streams with plain copies, and time dataset commits (20 minutes, 18 GiB of disk)
+bench-large-data: full-setup ## Compare streams with plain copies, and time dataset commits (20 minutes, 18 GiB of disk)
 	@$(BIN)/python -m benchmarks.large_data $(ARGS)
 
-bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (half an hour)
+bench-scale: full-setup ## Measure how time and memory scale with contenders, lock names and data size (half an hour)
 	@$(BIN)/python -m benchmarks.scale $(ARGS)
 
-bench-orders: test-setup ## Run 200,000 orders with a temporary lock each, and fail if storage or memory grows (20 minutes)
+bench-orders: full-setup ## Run 200,000 orders with a temporary lock each, and fail if storage or memory grows (20 minutes)
 	@$(BIN)/python -m benchmarks.orders $(ARGS)
 
-docs: setup ## Build the documentation site in build/site; fails on broken references
+docs: full-setup ## Build the documentation site in build/site; fails on broken references
 	@$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going --fresh-env -c docs -d build/doctrees . build/site
 	@echo build/site/index.html
 
@@ -131,7 +142,7 @@ wheel: setup ## Build the wheel in dist/
 	rm -rf dist
 	$(BIN)/hatchling build -t wheel
 
-wheel-check: setup ## Install from the wheel and from a git URL, and run the first example of the README
+wheel-check: test-setup ## Install from the wheel and from a git URL, and run the first example of the README
 	$(BIN)/python -m pytest tests/packaging $(ARGS)
 
 constraints: build/uv/bin/uv ## Regenerate constraints.txt; ARGS=--upgrade updates the versions (needs the network)

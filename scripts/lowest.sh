@@ -12,4 +12,5 @@ python=$("$uv" python find --system 3.11 2>/dev/null) || python=.venv/bin/python
 "$uv" pip compile pyproject.toml --python build/lowest --all-extras --resolution lowest-direct --no-deps \
     --no-header --no-annotate --output-file build/lowest/versions.txt
 # Old Starlette releases need httpx for their test client.
-"$uv" pip install --quiet --python build/lowest --requirements build/lowest/versions.txt --group dev --editable . httpx
+"$uv" pip install --quiet --python build/lowest --requirements build/lowest/versions.txt \
+    --group build --group test --group test-all --editable . httpx

@@ -36,6 +36,32 @@ _DEFAULT_HANDLERS = {
     signal.SIGHUP: signal.SIG_DFL,
 }
 
+# These directories are entirely in the second tier. The first tier neither imports them nor installs what they need.
+_SECOND_TIER = {
+    Path(__file__).with_name(name)
+    for name in ("benchmarks", "campaign", "cluster", "compat", "deployment", "examples", "kill_stores", "packaging")
+}
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--tier", choices=["first", "second"], help="run only the tests of `make test`, or only the others"
+    )
+
+
+def pytest_ignore_collect(collection_path, config):
+    return True if config.getoption("tier") == "first" and collection_path in _SECOND_TIER else None
+
+
+def pytest_collection_modifyitems(config, items):
+    if tier := config.getoption("tier"):
+        config.hook.pytest_deselected(items=[item for item in items if _tier_of(item) != tier])
+        items[:] = [item for item in items if _tier_of(item) == tier]
+
+
+def _tier_of(item):
+    return "second" if item.get_closest_marker("slow") or item.path.parent in _SECOND_TIER else "first"
+
 
 def pytest_configure():
     """Move pytest's temporary directories off tmpfs (/tmp on Debian 13), which the health check rejects."""

@@ -86,6 +86,7 @@ print(json.dumps(errors))
 """
 
 
+@pytest.mark.slow
 def test_missing_extra_error_names_the_extra() -> None:
     done = subprocess.run([sys.executable, "-c", WITHOUT_EXTRAS, *PACKAGES], capture_output=True, text=True, check=True)
     extras = {

@@ -6,8 +6,12 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 from tests.tools.waiting import eventually, time_limit
 from zkfence_receivers.testing._signals import freeze, thaw
+
+pytestmark = pytest.mark.slow
 
 FROZEN = """
 import sys

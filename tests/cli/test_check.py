@@ -166,6 +166,7 @@ def test_server_reachable_on_one_of_its_addresses_is_healthy(
     assert "1 of 1 servers" in report.describe("quorum")
 
 
+@pytest.mark.slow
 def test_check_fails_without_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zkfence.testing._node._PROBE_TIMEOUT", 5.0)  # a slow server must not appear to have no role
     with LocalEnsemble(2) as ensemble:
@@ -185,6 +186,7 @@ def another_ensemble() -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
+@pytest.mark.slow
 def test_check_fails_if_servers_belong_to_different_ensembles(
     zkfence_ensemble: LocalEnsemble, another_ensemble: LocalEnsemble
 ) -> None:
@@ -192,6 +194,7 @@ def test_check_fails_if_servers_belong_to_different_ensembles(
     assert (report.status, "separate ensembles" in report.describe("quorum")) == (1, True)
 
 
+@pytest.mark.slow
 def test_check_warns_near_server_connection_limit(another_ensemble: LocalEnsemble) -> None:
     hosts, (node,) = another_ensemble.hosts, another_ensemble.nodes
     with ExitStack() as clients:
@@ -247,6 +250,7 @@ def test_check_warns_if_node_acl_is_wider_than_namespace_acl(zkfence_ensemble, z
     assert WORKERS.id.id not in report.text
 
 
+@pytest.mark.slow
 def test_check_warns_if_session_timeout_is_shorter_than_failover():
     with LocalEnsemble(2, durable=False, tick_time=2, sync_limit=5) as ensemble:
         short, long = (check("--zk", ensemble.hosts, f"--session-timeout={seconds}") for seconds in (10, 30))
@@ -257,6 +261,7 @@ def test_check_warns_if_session_timeout_is_shorter_than_failover():
     assert "tick" not in short.findings
 
 
+@pytest.mark.slow
 def test_check_warns_if_tick_time_is_too_long_for_lease():
     with LocalEnsemble(durable=False, tick_time=7, config={"minSessionTimeout": 1000}) as ensemble:
         for session_timeout, limit in ((10, 5000), (30, 6000)):

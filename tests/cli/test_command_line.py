@@ -28,6 +28,7 @@ def test_missing_cli_extra_prints_install_hint(missing: str) -> None:
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.slow
 def test_unrelated_import_error_has_no_install_hint() -> None:
     result = run(f"import sys; sys.modules['kazoo.client'] = None; {MAIN}", "demo")
     assert result.returncode == 1
@@ -51,6 +52,7 @@ def test_command_modules_are_imported_lazily() -> None:
     }
 
 
+@pytest.mark.slow
 def test_unknown_command_suggests_closest_match() -> None:
     result = run(MAIN, "verfiy")
     assert result.returncode == 2
@@ -69,6 +71,7 @@ def test_misplaced_store_url_is_redacted(arguments: str, url: str) -> None:
     assert "s3cret" not in result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["--help"], ["demo", "--help"]])
 def test_help_fits_80_columns(arguments: Sequence[str]) -> None:
     result = run(MAIN, *arguments)
@@ -77,6 +80,7 @@ def test_help_fits_80_columns(arguments: Sequence[str]) -> None:
     assert "demo" in result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments", [["--receiver", "tape"], ["--receiver", "file", "--redis", "redis://x"], ["--session-timeout", "0"]]
 )

@@ -20,18 +20,10 @@ BROKEN_STORE = Path(__file__).with_name("tools") / "broken_store"
 
 
 @pytest.fixture(scope="module")
-def started(start_demo: StartDemo) -> dict[str, Demo]:
-    """Start both demos concurrently, since they are idle most of the time."""
-    return {
-        "files": start_demo("--json", "--session-timeout", "2s"),
-        "redis": start_demo("--receiver", "redis", ZKFENCE_ZK_TLS="1"),  # ignored for the demo's own server
-    }
-
-
-@pytest.fixture(scope="module")
-def on_files(started: dict[str, Demo]) -> Demo:
-    assert started["files"].wait() == 0, started["files"].errors
-    return started["files"]
+def on_files(start_demo: StartDemo) -> Demo:
+    demo = start_demo("--json", "--session-timeout", "10s")  # the demo's default is too short for a busy machine
+    assert demo.wait() == 0, demo.errors
+    return demo
 
 
 @pytest.fixture(scope="module")
@@ -109,11 +101,13 @@ class TestOnFilesAsJson:
 
 
 @pytest.fixture(scope="module")
-def on_redis(started: dict[str, Demo]) -> Demo:
-    assert started["redis"].wait() == 0, started["redis"].errors
-    return started["redis"]
+def on_redis(start_demo: StartDemo) -> Demo:
+    demo = start_demo("--receiver", "redis", ZKFENCE_ZK_TLS="1")  # ignored for the demo's own server
+    assert demo.wait() == 0, demo.errors
+    return demo
 
 
+@pytest.mark.slow
 class TestOnRedisAsPlainText:
     def test_leaves_no_processes_or_files(self, on_redis: Demo) -> None:
         assert on_redis.leftovers() == []

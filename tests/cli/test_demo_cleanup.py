@@ -29,6 +29,7 @@ def has_java(demo: Demo) -> bool:
 
 
 class TestCtrlC:
+    @pytest.mark.slow
     def test_cleans_up_during_zookeeper_startup(self, start_demo: StartDemo) -> None:
         demo = start_demo(terminal=True)
         assert wait_until(lambda: has_java(demo), 60)
@@ -36,6 +37,7 @@ class TestCtrlC:
         assert demo.wait() == 130
         assert demo.leftovers() == []
 
+    @pytest.mark.slow
     def test_cleans_up_while_worker_is_paused(self, start_demo: StartDemo) -> None:
         demo = start_demo(terminal=True)
         demo.read_until(PAUSED)
@@ -46,6 +48,7 @@ class TestCtrlC:
 
 
 class TestSigterm:
+    @pytest.mark.slow
     def test_demo_removes_its_data_from_external_servers(
         self, start_demo: StartDemo, zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_redis: LocalRedis
     ) -> None:
@@ -64,6 +67,7 @@ class TestSigterm:
             assert set(redis.keys()) <= keys
 
 
+@pytest.mark.slow
 def test_zookeeper_credentials_are_read_from_environment(
     start_demo: StartDemo, zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
@@ -76,6 +80,7 @@ def test_zookeeper_credentials_are_read_from_environment(
 
 
 class TestSigkill:
+    @pytest.mark.slow
     def test_paused_worker_is_terminated_when_demo_is_killed(self, start_demo: StartDemo) -> None:
         demo = start_demo()
         demo.read_until(PAUSED)
@@ -85,6 +90,7 @@ class TestSigkill:
 
 
 class TestMissingDependencies:
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("arguments", "environment", "advice"),
         [

@@ -25,12 +25,14 @@ def test_page_is_found_by_name_or_link_target(name: str) -> None:
     assert _docs(name).stdout.startswith("# Locks\n")
 
 
+@pytest.mark.slow
 def test_html_comments_are_hidden() -> None:
     shown = _docs("security").stdout
     assert "<!--" not in shown
     assert "## TLS\n\n```python" in shown
 
 
+@pytest.mark.slow
 def test_unknown_page_lists_available_pages() -> None:
     shown = _docs("lock")
 
@@ -39,11 +41,13 @@ def test_unknown_page_lists_available_pages() -> None:
     assert "locks" in shown.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["changelog", "CHANGELOG.md"])
 def test_changelog_is_shown(name: str) -> None:
     assert _docs(name).stdout.startswith("# Changelog\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["docs", "verify"])
 def test_misplaced_url_password_is_not_printed(command: str) -> None:
     arguments = [sys.executable, "-c", "from zkfence.cli import main; main()", command, "postgresql://app:hunter2@db/x"]

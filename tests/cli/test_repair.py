@@ -99,6 +99,7 @@ def refused(hosts: str, stores: list[Receiver], lock: str) -> Refused:
     return errors[0]
 
 
+@pytest.mark.slow
 def test_namespace_adopt_recovers_from_wiped_zookeeper(server: RestorableZooKeeper, stores: list[Receiver]) -> None:
     last = {lock: write(server.hosts, stores, lock, times=3) for lock in ("a", "b")}
     server.wipe()
@@ -124,6 +125,7 @@ def test_namespace_adopt_recovers_from_wiped_zookeeper(server: RestorableZooKeep
             assert (mark.token, mark.lock) == (token, f"{lost}/{lock}")
 
 
+@pytest.mark.slow
 def test_epoch_raise_recovers_from_restored_backup(server: RestorableZooKeeper, stores: list[Receiver]) -> None:
     for lock in ("a", "b"):
         write(server.hosts, stores, lock)

@@ -145,6 +145,7 @@ def test_invalid_invocation_fails_before_connecting(arguments: list[str], status
     assert message in result.stderr
 
 
+@pytest.mark.slow
 def test_missing_chroot_stops_restart_loop(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with running(zkfence_ensemble.hosts + zkfence_namespace, "a", "--restart", command=("true",)) as run:
         status, _, errors = run.wait()
@@ -152,6 +153,7 @@ def test_missing_chroot_stops_restart_loop(zkfence_ensemble: LocalEnsemble, zkfe
     assert (status, "MissingChroot" in line) == (125, True)
 
 
+@pytest.mark.slow
 def test_command_acquiring_enclosing_lock_raises_would_deadlock(zkfence_ensemble: LocalEnsemble) -> None:
     """Without deadlock detection, the program would hang silently."""
     program = (
@@ -166,6 +168,7 @@ def test_command_acquiring_enclosing_lock_raises_would_deadlock(zkfence_ensemble
     assert "WouldDeadlock" in errors
 
 
+@pytest.mark.slow
 def test_would_deadlock_names_token_of_holder_in_older_epoch(zkfence_ensemble, zkfence_namespace):
     program = (
         "import os, zkfence\n"
@@ -182,6 +185,7 @@ def test_would_deadlock_names_token_of_holder_in_older_epoch(zkfence_ensemble, z
     assert f"token {token.strip()}" in errors
 
 
+@pytest.mark.slow
 def test_nested_run_detects_deadlock_behind_other_waiters(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     name, options = "a&b=c ü", ("--namespace", zkfence_namespace)
     lock = FencedLock(zkfence_zk, name, namespace=zkfence_namespace)
@@ -197,6 +201,7 @@ def test_nested_run_detects_deadlock_behind_other_waiters(zkfence_ensemble, zkfe
     assert (status, "WouldDeadlock" in errors) == (125, True)
 
 
+@pytest.mark.slow
 def test_temporary_lock_is_removed_after_command(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     options = ("--namespace", zkfence_namespace, "--temporary")
     with running(zkfence_ensemble.hosts, "a", *options, command=("true",)) as run:
@@ -204,6 +209,7 @@ def test_temporary_lock_is_removed_after_command(zkfence_ensemble, zkfence_zk, z
     eventually(lambda: not zkfence_zk.get_children(f"{zkfence_namespace}/locks"), "the lock is removed")
 
 
+@pytest.mark.slow
 def test_nested_run_reports_deadlock_only_if_parents_hold_all_permits(zkfence_ensemble, zkfence_namespace):
     options = ("--namespace", zkfence_namespace, "--permits", "2")
     again = (ZKFENCE, "run", "a", *options, "--")
@@ -213,6 +219,7 @@ def test_nested_run_reports_deadlock_only_if_parents_hold_all_permits(zkfence_en
     assert (status, out, "WouldDeadlock" in errors) == (125, "second\n", True)
 
 
+@pytest.mark.slow
 def test_sigterm_terminates_process_group_and_orphans(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
@@ -229,6 +236,7 @@ def test_sigterm_terminates_process_group_and_orphans(
         pass
 
 
+@pytest.mark.slow
 def test_restart_reacquires_lock_until_sigint(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     options = ("--namespace", zkfence_namespace, "--restart")
     command = ("sh", "-c", 'echo "$ZKFENCE_TOKEN"; [ "$ZKFENCE_TOKEN" = 2147483648 ] || sleep 1000')
@@ -240,6 +248,7 @@ def test_restart_reacquires_lock_until_sigint(zkfence_ensemble: LocalEnsemble, z
         assert run.wait()[0] == -signal.SIGINT  # killed by SIGINT, so a calling shell also stops its loop
 
 
+@pytest.mark.slow
 def test_job_control_works_and_suspended_command_keeps_lock(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
@@ -314,6 +323,7 @@ def assert_killed_before_regrant(ensemble: LocalEnsemble, client: KazooClient, r
             assert (status, "is lost" in errors) == (123, True)
 
 
+@pytest.mark.slow
 def test_command_is_killed_before_lock_is_regranted(zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient) -> None:
     assert_killed_before_regrant(zkfence_ensemble, zkfence_zk, runs=2)
 
@@ -340,6 +350,7 @@ def test_slow_initial_connection_does_not_lose_lock(
             assert run.wait() == (0, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("killed", ["launcher", "supervisor"])
 def test_killing_supervisor_kills_command_and_removes_files(
     killed: str,
@@ -365,6 +376,7 @@ def test_killing_supervisor_kills_command_and_removes_files(
         assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_full_stderr_pipe_does_not_block_kill_or_restart(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     program = (
         "import os, select, time\n"
@@ -380,6 +392,7 @@ def test_full_stderr_pipe_does_not_block_kill_or_restart(zkfence_ensemble, zkfen
         eventually(run.processes, "the command is restarted", every=0.1)
 
 
+@pytest.mark.slow
 def test_new_nodes_use_given_or_inherited_acl(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     entry = make_digest_acl("worker", "pw", all=True)
     zkfence_zk.add_auth("digest", "worker:pw")
@@ -418,6 +431,7 @@ def lock(zkfence_zk, zkfence_namespace):
     return FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
 
 
+@pytest.mark.slow
 def test_signals_are_forwarded_without_stopping_restart_loop(start, lock, zkfence_zk):
     run = start("--restart", command=(sys.executable, "-c", SERVICE))
     assert run.line() == "ready\n"
@@ -429,6 +443,7 @@ def test_signals_are_forwarded_without_stopping_restart_loop(start, lock, zkfenc
     assert "ready\n" in iter(run.line, "")
 
 
+@pytest.mark.slow
 def test_signal_main_only_option_does_not_signal_child_processes(start):
     run = start("--signal-main-only", "--restart", "--hold-at-least", "1h", command=(sys.executable, "-c", SERVICE))
     assert run.line() == "ready\n"
@@ -438,6 +453,7 @@ def test_signal_main_only_option_does_not_signal_child_processes(start):
     assert run.wait() == (0, "", "")
 
 
+@pytest.mark.slow
 def test_command_killed_by_sighup_is_not_restarted(start):
     run = start("--restart", command=("sh", "-c", "echo; exec sleep 1000"))
     assert run.line()
@@ -445,6 +461,7 @@ def test_command_killed_by_sighup_is_not_restarted(start):
     assert run.wait() == (128 + signal.SIGHUP, "", "")
 
 
+@pytest.mark.slow
 def test_suspended_waiter_does_not_run_command_or_block_queue(start, lock):
     with lock:
         run = start(command=("sh", "-c", 'echo "$ZKFENCE_TOKEN"; exec sleep 1000'))
@@ -464,12 +481,14 @@ def test_background_writer_may_finish_after_command_exits(start):
     assert run.wait() == (255, "flushed\n", "")
 
 
+@pytest.mark.slow
 def test_lingering_background_process_is_terminated_and_reported(start):
     run = start(command=("sh", "-c", "sleep 1000 &"))
     status, _, errors = run.wait()
     assert (status, "terminating sleep" in errors, run.processes()) == (0, True, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [123, 143])
 def test_exit_status_is_nonzero_if_background_process_is_interrupted(status, start, zkfence_zk, zkfence_namespace):
     run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo; sleep 1000) &"))
@@ -495,6 +514,7 @@ _supervisor.reap = reap_then_receive_sigterm
 """
 
 
+@pytest.mark.slow
 def test_shutdown_right_after_exit_reports_interrupted_background_process(start, tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(SIGTERM_RIGHT_AFTER_EXIT)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
@@ -502,6 +522,7 @@ def test_shutdown_right_after_exit_reports_interrupted_background_process(start,
     assert (status, "outlived the command" in errors) == (143, True)
 
 
+@pytest.mark.slow
 def test_shutdown_before_exit_is_noticed_reports_interrupted_background_process(start):
     run = start(command=("sh", "-c", "trap 'exit 0' USR1; sleep 1000 & echo $$; wait"))
     command, supervisor = int(run.line()), run.supervisor()
@@ -515,6 +536,7 @@ def test_shutdown_before_exit_is_noticed_reports_interrupted_background_process(
     assert (status, "outlived the command" in errors) == (143, True)
 
 
+@pytest.mark.slow
 def test_background_writer_may_finish_after_command_handles_shutdown(start):
     writer = "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; sleep 0.2; echo flushed) &"
     run = start("--signal-main-only", command=("sh", "-c", f"trap 'exit 0' TERM; {writer} echo; wait"))
@@ -523,12 +545,14 @@ def test_background_writer_may_finish_after_command_handles_shutdown(start):
     assert run.wait() == (0, "flushed\n", "")
 
 
+@pytest.mark.slow
 def test_access_denied_on_release_preserves_exit_status_and_frees_lock(start, lock):
     status, _, errors = start("--acl", "world:anyone:crwa", command=("sh", "-c", "exit 3")).wait()
     assert (status, "AccessDenied" in errors, "Traceback" in errors) == (3, True, False)
     assert lock.contenders() == []
 
 
+@pytest.mark.slow
 def test_closed_standard_streams_stay_closed_in_command(zkfence_ensemble, zkfence_namespace):
     check = "for fd in 0 1 2; do [ -e /proc/$$/fd/$fd ] && exit 9; done; exit 3"
     run = [ZKFENCE, "run", "a", "--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace, "--"]
@@ -537,12 +561,14 @@ def test_closed_standard_streams_stay_closed_in_command(zkfence_ensemble, zkfenc
         assert result.returncode == status
 
 
+@pytest.mark.slow
 def test_reader_gets_eof_when_command_closes_stdout(start):
     run = start(command=("sh", "-c", "exec sleep 1000 >&-"))
     assert select.select([run.process.stdout], [], [], TIMEOUT)[0]
     assert (run.line(), run.process.poll()) == ("", None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ended_by", ["time", "signal", "loss"])
 def test_hold_at_least_option_preserves_exit_status(ended_by, start, lock, zkfence_zk):
     run = start("--hold-at-least", "300ms" if ended_by == "time" else "1h", command=("sh", "-c", "echo $$; exit 7"))
@@ -559,6 +585,7 @@ def test_hold_at_least_option_preserves_exit_status(ended_by, start, lock, zkfen
     assert lock.holder() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["my data", "sqlite:marks.db?lock_timeout=5s"])
 def test_exported_store_url_works_from_another_directory(store, start, tmp_path, monkeypatch):
     (tmp_path / "50%?" / "my data").mkdir(parents=True)
@@ -577,6 +604,7 @@ def test_exported_store_url_has_absolute_paths(monkeypatch):
     assert absolute(url.format("")) == url.format("/usr/")
 
 
+@pytest.mark.slow
 def test_nonexistent_store_is_rejected_and_not_created(start, tmp_path):
     assert start("--store", str(tmp_path / "typo.db"), command=("true",)).wait()[0] == 125
     assert list(tmp_path.iterdir()) == []

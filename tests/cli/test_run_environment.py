@@ -18,6 +18,8 @@ from ..tools.waiting import TIMEOUT, eventually
 from .conftest import ZKFENCE
 from .test_run import running
 
+pytestmark = pytest.mark.slow
+
 _ADDED = ("TOKEN", "LOCK", "HOLDER", "SLOT", "RESOURCE", "HEADERS", "STAMP", "SENDER", "RUN_STORE", "RUN_HOLDERS")
 
 

@@ -22,6 +22,7 @@ import trustme
 from kazoo.client import KazooClient
 from typer.testing import CliRunner
 
+from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
 from zkfence.cli._app import app
 from zkfence.cli._serve import _create_listener
@@ -62,7 +63,7 @@ def files(tmp_path: Path) -> list[str]:
     return ["file", "serve", str(tmp_path / "store")]
 
 
-@pytest.fixture(params=["file", "sqlite", "redis", "postgres", "s3"])
+@pytest.fixture(params=["file", *slow("sqlite", "redis", "postgres", "s3")])
 def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Return the command-line arguments that serve an empty store."""
     match request.param:
@@ -102,6 +103,7 @@ def test_gateway_rejects_stale_writes(store: list[str]) -> None:
         assert new.delete()
 
 
+@pytest.mark.slow
 def test_gateway_is_unhealthy_if_redis_user_cannot_read_floors() -> None:
     with LocalRedis() as redis, redis.client() as admin:
         keys = ("~zkfence:{zkfence-health*", "%R~zkfence:{}:floors")
@@ -112,6 +114,7 @@ def test_gateway_is_unhealthy_if_redis_user_cannot_read_floors() -> None:
             eventually(lambda: "{}:floors" in run("check", url).stdout, "the health check names the missing key")
 
 
+@pytest.mark.slow
 def test_rejections_appear_in_log_and_metrics(files: list[str]) -> None:
     with serving(*files, "--metrics", "127.0.0.1:0") as (url, process), HttpReceiver(url) as receiver:
         assert process.stderr is not None
@@ -135,6 +138,7 @@ with zkfence.connect(sys.argv[1], session_timeout=4) as zk, zkfence.FencedLock(z
 """
 
 
+@pytest.mark.slow
 def test_check_lease_option_rejects_holder_with_expired_session(
     files: list[str], zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
@@ -155,6 +159,7 @@ def test_check_lease_option_rejects_holder_with_expired_session(
     assert (Path(files[-1]) / "r").read_bytes() == b"in time"
 
 
+@pytest.mark.slow
 def test_sigterm_right_after_startup_exits_cleanly(files: list[str]) -> None:
     for _ in range(3):
         with serving(*files, ZKFENCE_ZK="zk1:2181"):  # ZKFENCE_ZK is ignored without --check-lease
@@ -170,6 +175,7 @@ def test_connections_use_tcp_nodelay() -> None:
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
+@pytest.mark.slow
 def test_max_bytes_limits_payload_size(files: list[str]) -> None:
     with serving(*files, "--max-bytes", "10") as (url, _), HttpReceiver(url) as receiver:
         handle = receiver.claim("r", Grant(7))
@@ -178,6 +184,7 @@ def test_max_bytes_limits_payload_size(files: list[str]) -> None:
             handle.write(b"x" * 11)
 
 
+@pytest.mark.slow
 def test_shutdown_completes_request_in_flight(files: list[str]) -> None:
     with serving(*files) as (url, process), HttpReceiver(url) as receiver:
         handle = receiver.claim("r", Grant(7))
@@ -194,6 +201,7 @@ def test_shutdown_completes_request_in_flight(files: list[str]) -> None:
     assert (Path(files[-1]) / "r").read_bytes() == b"data"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
 def test_repeated_signals_do_not_change_exit_status(files: list[str], signum: int) -> None:
     with serving(*files) as (_, process):
@@ -205,6 +213,7 @@ def test_repeated_signals_do_not_change_exit_status(files: list[str], signum: in
         process.stderr.read()  # Python may log a signal that arrives while its handler is being replaced
 
 
+@pytest.mark.slow
 def test_idle_connections_do_not_block_new_clients(files: list[str]) -> None:
     with serving(*files, files=64) as (url, process), HttpReceiver(url, timeout=20) as receiver, ExitStack() as clients:
         host, _, port = url.removeprefix("http://").partition(":")
@@ -239,6 +248,7 @@ def _locked(lock: Path) -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow
 def test_tls_gateway_rejects_client_without_key(files: list[str], tmp_path: Path) -> None:
     authority, certificate, trusting = trustme.CA(), tmp_path / "gateway.pem", ssl.create_default_context()
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
@@ -252,6 +262,7 @@ def test_tls_gateway_rejects_client_without_key(files: list[str], tmp_path: Path
             stranger.claim("r", Grant(8))
 
 
+@pytest.mark.slow
 def test_renewed_certificate_and_key_are_used_without_restart(files: list[str], tmp_path: Path) -> None:
     certificate, key = tmp_path / "gateway.pem", tmp_path / "key"
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)

@@ -69,6 +69,7 @@ def test_check_reports_redis_out_of_memory(server):
     assert "maxmemory" in failure("check", server.url)
 
 
+@pytest.mark.slow
 def test_check_reports_missing_permission_on_one_cluster_node() -> None:
     with LocalRedisCluster(masters=2, config={"cluster-node-timeout": 60_000}) as cluster:
         url = f"redis://{','.join(f'{node.host}:{node.port}' for node in cluster.nodes)}?cluster=true"
@@ -89,6 +90,7 @@ def test_check_honors_url_options(server: LocalRedis) -> None:
     assert run("check", f"{server.url}?durability=asserted").status == 3
 
 
+@pytest.mark.slow
 def test_check_reports_tls_mismatch(tmp_path: Path) -> None:
     authority, ca, pem = trustme.CA(), str(tmp_path / "ca.pem"), str(tmp_path / "server.pem")
     authority.cert_pem.write_to_path(ca)
@@ -123,6 +125,7 @@ def test_check_reports_proxy_that_drops_connections() -> None:
         proxy.shutdown(socket.SHUT_RDWR)
 
 
+@pytest.mark.slow
 def test_gateway_is_unhealthy_while_redis_is_replica(server: LocalRedis, closed_address: str) -> None:
     with server.client() as client, serving(gateway(RedisReceiver(client))) as url:
         assert run("check", url).status == 0
@@ -145,6 +148,7 @@ def test_check_reports_gateway_key_tls_and_zookeeper_errors() -> None:
         assert "ZooKeeper is down" in failure("check", url)
 
 
+@pytest.mark.slow
 def test_check_reports_missing_postgres_privilege(zkfence_postgres: LocalPostgres) -> None:
     check = (
         "postgres",
@@ -165,6 +169,7 @@ def test_check_reports_missing_postgres_privilege(zkfence_postgres: LocalPostgre
             assert "permission denied" in failure(*check)
 
 
+@pytest.mark.slow
 def test_check_reports_missing_mysql_privilege_or_read_only_server(zkfence_mariadb: LocalMariaDB) -> None:
     url = f"mysql://probe:pw@127.0.0.1:{zkfence_mariadb.port}/probed"
     with zkfence_mariadb.connect() as connection, connection.cursor() as admin:

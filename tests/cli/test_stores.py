@@ -13,6 +13,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.tools.tiers import slow
 from zkfence.cli._stores import STORES, AddressError, store_at
 from zkfence.cli._stores._postgres import PostgresStore
 from zkfence_receivers import (
@@ -53,7 +54,7 @@ class Case:
         return result.stdout
 
 
-@pytest.fixture(params=list(STORES))
+@pytest.fixture(params=[*(name for name in STORES if name != "s3"), *slow("s3")])
 def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Case]:
     with ExitStack() as stack:
         match request.param:

@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from tests.tools.tiers import slow
 from zkfence_receivers.conformance import Grant
 
 from ..receivers.large_data.tools.backends import S3, Files, commit, contents
@@ -13,7 +14,7 @@ from .tools.receiver_command import run
 NAMES = ["plain", ".eu/sales 100%", "a" * 255, "é" * 127]
 
 
-@pytest.fixture(params=["file", "s3"])
+@pytest.fixture(params=["file", *slow("s3")])
 def place(request, tmp_path, monkeypatch):
     if request.param == "file":
         place = Files(tmp_path / "store")

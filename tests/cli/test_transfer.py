@@ -44,6 +44,7 @@ def test_script_writes_and_reads_under_lock(shell, zookeeper):
     assert (done.stdout, done.stderr) == (b"1\n2\n3\n4\n", b"")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "status"),
     [
@@ -67,17 +68,20 @@ def test_failed_transfer_sets_exit_status_and_leaves_data_unchanged(shell, store
     assert not list(tmp_path.rglob("*.stage"))
 
 
+@pytest.mark.slow
 def test_get_with_path_option_prints_dataset_directory(shell, store):
     with store.claim_dataset("sales", Grant(5)).stage() as stage:
         Path(stage.path, "a").write_text("data")
     assert shell('zkfence get sales || cat "$(zkfence get sales --path)/a"').stdout == b"data"
 
 
+@pytest.mark.slow
 def test_get_creates_no_store(shell, tmp_path):
     done = shell("for url in . file:new sqlite:new.db; do zkfence get r --store $url; echo $?; done")
     assert (done.stdout, list(tmp_path.iterdir())) == (b"3\n3\n3\n", [])
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
 def test_root_reads_other_users_store_without_creating_files(shell, store, tmp_path):
     before = sorted(tmp_path.rglob("*"))
@@ -85,10 +89,12 @@ def test_root_reads_other_users_store_without_creating_files(shell, store, tmp_p
     assert (done.returncode, done.stdout[:6], sorted(tmp_path.rglob("*"))) == (0, b"oldold", before)
 
 
+@pytest.mark.slow
 def test_path_printed_by_get_stays_valid_after_next_write(shell, store):
     assert shell('path=$(zkfence get --path) && zkfence put -- echo new && cat "$path"').stdout == b"old"
 
 
+@pytest.mark.slow
 def test_progress_is_shown_on_terminal(shell, store):
     screen, terminal = pty.openpty()
     with os.fdopen(screen, "rb", 0) as output, os.fdopen(terminal, "wb"):

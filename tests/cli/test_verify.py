@@ -58,6 +58,7 @@ def test_violation_is_shown_with_one_column_per_process(broken: Path) -> None:
     assert claim.index("┌") == accepted.index("└") < write.index("┌")
 
 
+@pytest.mark.slow
 def test_diagram_falls_back_to_ascii(broken: Path) -> None:
     environment = os.environ | {"PYTHONIOENCODING": "latin-1", "COLUMNS": "100"}
     result = subprocess.run(

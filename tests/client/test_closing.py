@@ -54,6 +54,7 @@ def test_stop_closes_session_on_server(
     assert client.exists("/") is not None
 
 
+@pytest.mark.slow
 def test_context_exit_is_fast_with_hung_server(killable: LocalEnsemble) -> None:
     with time_limit(MAX_STOP_TIME), zkfence.connect(killable.hosts, session_timeout=30.0) as client:
         thread = thread_of(client)
@@ -73,6 +74,7 @@ def test_stop_is_fast_while_server_is_down(killable: LocalEnsemble, connect: Con
     eventually(lambda: not thread.is_alive(), "its thread has ended")
 
 
+@pytest.mark.slow
 def test_stop_is_fast_while_connecting(hung_server: str, blackhole: str) -> None:
     for hosts in (hung_server, blackhole, f"{hung_server},{blackhole}"):
         client = started_on(hosts)
@@ -84,6 +86,7 @@ def test_stop_is_fast_while_connecting(hung_server: str, blackhole: str) -> None
         eventually(lambda thread=thread: not thread.is_alive(), "its thread has ended")
 
 
+@pytest.mark.slow
 def test_stop_is_fast_during_tls_handshake(hung_server: str) -> None:
     from zkfence._client._tls import tls_context
 
@@ -139,6 +142,7 @@ def test_blocking_callback_does_not_delay_stop(connect: Connect, zk: zkfence.Cli
         release.set()
 
 
+@pytest.mark.slow
 def test_state_listener_can_stop_client(connect: Connect, killable: LocalEnsemble) -> None:
     client = connect(killable.hosts)
     thread = thread_of(client)
@@ -216,6 +220,7 @@ def test_process_exit_closes_session(
     assert zk.exists(zkfence_namespace) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["with", "plain"])
 def test_process_exit_is_fast_with_hung_server(killable: LocalEnsemble, zkfence_namespace: str, how: str) -> None:
     with start_exiting_program(killable.hosts, zkfence_namespace, how) as process:

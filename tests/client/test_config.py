@@ -178,6 +178,7 @@ def test_repr_hides_secrets():
     assert "worker" not in repr(load({}, environment=True))
 
 
+@pytest.mark.slow
 def test_command_started_by_run_inherits_configuration():
     program = "from zkfence._config._settings import load; print(load({}, environment=True))"
     command = [Path(sys.executable).with_name("zkfence"), "run", "job", "--", sys.executable, "-c", program]

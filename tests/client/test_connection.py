@@ -84,6 +84,7 @@ def test_mixed_requests_from_many_threads(zk: zkfence.Client, zkfence_namespace:
     assert not errors
 
 
+@pytest.mark.slow
 def test_request_wakes_idle_connection_thread(zk: zkfence.Client) -> None:
     for _ in range(10):
         time.sleep(0.03)
@@ -169,6 +170,7 @@ def test_responses_match_requests_across_reconnects(zk: zkfence.Client, zkfence_
     assert not zk._pending
 
 
+@pytest.mark.slow
 def test_ping_does_not_interfere_with_concurrent_send(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(PingTimer, "timed_out", lambda *_: False)  # a busy server can miss the 1 s ping timeout
     client = connect(session_timeout=3.0)
@@ -231,6 +233,7 @@ def test_large_requests_and_responses(zk: zkfence.Client, zkfence_namespace: str
     assert all(response.get(timeout=60)[0] == data for response in [zk.get_async(path) for path in paths])
 
 
+@pytest.mark.slow
 def test_many_requests_leak_no_resources(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace)
     threads, open_files = set(threading.enumerate()), descriptors()
@@ -327,6 +330,7 @@ def test_idle_session_is_kept_alive(connect: Connect, monkeypatch: pytest.Monkey
     assert [client.client_id for client in clients] == sessions
 
 
+@pytest.mark.slow
 def test_session_is_kept_alive_while_only_receiving_events(connect: Connect, zkfence_namespace: str) -> None:
     client, other = connect(session_timeout=4.0), connect()
     session = client.client_id
@@ -343,6 +347,7 @@ def test_session_is_kept_alive_while_only_receiving_events(connect: Connect, zkf
     assert client.client_id == session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [lambda function: function(), in_thread], ids=["main thread", "thread"])
 def test_hung_server_is_detected_despite_ongoing_requests(
     killable: LocalEnsemble, connect: Connect, run: Callable[[Callable[[], object]], None]
@@ -364,6 +369,7 @@ def test_hung_server_is_detected_despite_ongoing_requests(
     assert client.retry(client.exists, "/") is not None
 
 
+@pytest.mark.slow
 def test_thousands_of_requests_can_queue_while_disconnected(killable: LocalEnsemble, connect: Connect) -> None:
     client = connect(killable.hosts, session_timeout=20.0)
     killable.nodes[0].kill()
@@ -464,6 +470,7 @@ def test_blocking_callback_does_not_delay_requests(zk: zkfence.Client, zkfence_n
         release.set()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="no interval timers")
 def test_signal_storm_leaves_no_pending_requests(zk: zkfence.Client, zkfence_namespace: str) -> None:
     class Interrupted(BaseException):

@@ -14,6 +14,8 @@ import zkfence
 from tests.tools.waiting import eventually
 from zkfence.testing import LocalEnsemble
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ensemble() -> Iterator[LocalEnsemble]:

@@ -43,6 +43,7 @@ def work(client: zkfence.Client, root: str, rounds: int) -> None:
         assert client.exists(path) is None
 
 
+@pytest.mark.slow
 def test_unknown_kazoo_uses_fallback_and_warns_once(
     connect: Connect, caplog: pytest.LogCaptureFixture, zkfence_namespace: str
 ) -> None:
@@ -54,6 +55,7 @@ def test_unknown_kazoo_uses_fallback_and_warns_once(
     work(clients[0], zkfence_namespace, 3)
 
 
+@pytest.mark.slow
 def test_requests_from_many_threads(connect: Connect, zkfence_namespace: str) -> None:
     client = connect()
     errors: list[BaseException] = []
@@ -90,6 +92,7 @@ def test_large_response(connect: Connect, zkfence_namespace: str) -> None:
     assert client.get(zkfence_namespace)[0] == data
 
 
+@pytest.mark.slow
 def test_paused_server_blocks_neither_async_requests_nor_stop(killable: LocalEnsemble, connect: Connect) -> None:
     client = connect(killable.hosts, session_timeout=30.0)
     killable.nodes[0].pause()

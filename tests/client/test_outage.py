@@ -50,6 +50,7 @@ def restore(server: LocalNode, proxy: Proxy, backup: Path | None = None) -> None
     server.wait_until_serving()
 
 
+@pytest.mark.slow
 def test_client_starts_new_session_after_server_is_wiped(
     killable: LocalEnsemble, proxy: Proxy, connect: Connect, zkfence_namespace: str
 ) -> None:
@@ -70,6 +71,7 @@ def test_client_starts_new_session_after_server_is_wiped(
     assert given_up_at - lost_at > 3.0
 
 
+@pytest.mark.slow
 def test_session_restored_from_backup_is_closed(
     killable: LocalEnsemble,
     proxy: Proxy,
@@ -91,6 +93,7 @@ def test_session_restored_from_backup_is_closed(
     assert client.retry(client.exists, zkfence_namespace) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["sasl", "digest"])
 def test_reconnects_to_restored_server_requiring_authentication(monkeypatch, tmp_path, connect, scheme):
     monkeypatch.setattr(_outage, "ABANDON_AFTER", 0.0)
@@ -172,6 +175,7 @@ def test_single_dropped_handshake_does_not_end_session(connect: Connect, monkeyp
     assert client.client_id == session
 
 
+@pytest.mark.slow
 def test_restart_advice_is_logged_for_plain_kazoo_client_after_data_loss(
     killable: LocalEnsemble, proxy: Proxy, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -217,6 +221,7 @@ def test_outage_is_logged_at_start_periodically_and_at_end(
     ]
 
 
+@pytest.mark.slow
 def test_short_outage_logs_only_two_lines(proxy: Proxy, connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
     client = connect(proxy.address, session_timeout=30.0, logger=logging.getLogger("its own"))
 

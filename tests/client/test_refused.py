@@ -34,6 +34,7 @@ def strict(tmp_path_factory) -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
+@pytest.mark.slow
 def test_missing_sasl_raises_access_denied(strict: LocalEnsemble) -> None:
     with pytest.raises(AccessDenied, match="sasl="):
         zkfence.connect(strict.hosts, connect_timeout=60.0)

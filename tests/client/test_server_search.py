@@ -108,6 +108,7 @@ def test_leave_server_does_nothing_on_closed_client() -> None:
     assert not client._queue
 
 
+@pytest.mark.slow
 def test_grant_survives_hung_server(
     zkfence_ensemble: LocalEnsemble,
     connect: Callable[..., zkfence.Client],

@@ -55,6 +55,7 @@ def test_negotiated_timeout_is_set_before_listeners_run(zkfence_ensemble: LocalE
         assert seen == [60.0]
 
 
+@pytest.mark.slow
 def test_renegotiation_updates_timeout_and_warns_once_per_value(
     connect: Connect,
     killable: LocalEnsemble,

@@ -134,6 +134,7 @@ def test_custom_ssl_context_controls_trust(tls_server: TlsServer) -> None:
     )
 
 
+@pytest.mark.slow
 def test_requests_from_many_threads(tls_server: TlsServer, zkfence_namespace: str) -> None:
     with tls_server.connect() as client:
         client.create(zkfence_namespace)

@@ -53,10 +53,9 @@ def test_pending_wakeup_prevents_sleep(wakeup: WakeupSocketpair) -> None:
 
 
 def test_wakeup_interrupts_sleep(wakeup: WakeupSocketpair) -> None:
-    waker = threading.Timer(0.05, wakeup.send, [b"\0"])
-    waker.start()
-    assert sleep_on(wakeup, 10)
-    waker.join()
+    assert wakeup.begin_sleep()
+    wakeup.send(b"\0")
+    assert select.select([wakeup], [], [], 0)[0]
 
 
 class Interleaved(deque[int]):

@@ -52,6 +52,7 @@ def test_mutant_is_applied_and_reverted(mutant: Mutant) -> None:
     assert [function.__code__ for function in mutant.changes] == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["does not look at older epochs", "check and write are two steps"])
 def test_sample_mutant_is_detected(name: str) -> None:
     assert any(run([seed], name).failures for seed in range(2000))

@@ -10,6 +10,8 @@ from tests.simulation.mutants import Mutant
 from tests.simulation.small_world import CONFIGURATIONS
 from zkfence_receivers._receiver import Request
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = {configuration.name: number for number, configuration in enumerate(CONFIGURATIONS)}
 
 

@@ -39,6 +39,8 @@ from zkfence_receivers import MySQLReceiver, Receiver
 
 from ..tools.pages import FOR_MAINTAINERS, FOR_USERS, ROOT, Block, blocks
 
+pytestmark = pytest.mark.slow
+
 # Maps each placeholder in the documentation to the fixture that replaces it.
 PLACEHOLDERS = {
     "zk1:2181,zk2:2181,zk3:2181": "zookeeper",

@@ -149,6 +149,7 @@ def test_timeout_names_current_holder_after_handover(
     assert caught.value.holder.holder == second[0].holder
 
 
+@pytest.mark.slow
 def test_waiter_renews_lease_without_writing(lock: EtcdLock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: hundreds of waiters writing on every heartbeat overloaded etcd until leases expired."""
     post, called = EtcdClient._post, []
@@ -296,6 +297,7 @@ def delete(etcd: EtcdClient, grant: EtcdGrant) -> None:
     call_etcd(etcd, "kv/deleterange", key=b64encode(held.path.encode()).decode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("take_away", [revoke, delete])
 def test_holder_detects_revoked_lease_or_deleted_key(etcd: EtcdClient, take_away: Any) -> None:
     grant = EtcdLock(etcd, uuid.uuid4().hex, ttl=3).acquire()
@@ -336,6 +338,7 @@ def test_raise_if_lost_does_not_mask_exception(etcd: EtcdClient) -> None:
         raise KeyError
 
 
+@pytest.mark.slow
 def test_partitioned_holder_expires_before_lock_is_regranted(zkfence_etcd: LocalEtcd, etcd: EtcdClient) -> None:
     name = uuid.uuid4().hex
     with Proxy(zkfence_etcd.endpoint, PlainLink) as proxy, EtcdClient(proxy.address) as cut_off:
@@ -441,6 +444,7 @@ def test_lease_renewal_is_retried_if_response_has_old_raft_term(
         assert grant._lease.ends_at > deadline
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["compaction", "silent watch"])
 def test_waiter_detects_release_missed_by_watch(
     zkfence_etcd: LocalEtcd, lock: EtcdLock, fault: str, monkeypatch: pytest.MonkeyPatch

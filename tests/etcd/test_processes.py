@@ -21,6 +21,8 @@ from zkfence_receivers.testing._signals import freeze, thaw
 
 from ..tools.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 WORKER = Path(__file__).with_name("tools") / "appending_process.py"
 RESOURCE = "report"
 

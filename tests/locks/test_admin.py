@@ -96,6 +96,7 @@ def test_locks_of_other_users_are_counted_but_not_removed(
 # --- breaking a lock ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a", "s#0"])
 def test_break_lock_fences_paused_holder(
     zkfence_ensemble: LocalEnsemble,
@@ -234,6 +235,7 @@ def test_tidy_skips_inconsistent_locks(zk: zkfence.Client, zkfence_namespace: st
     assert names(zk, zkfence_namespace) == ["a", "b", "d", "strange"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [40, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
 def test_tidy_does_not_disturb_concurrent_workers(connect: Connect, zkfence_namespace: str, number: int) -> None:
     """Repeatedly removing all idle locks causes no overlapping holders, decreasing tokens or worker errors."""

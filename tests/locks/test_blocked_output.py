@@ -40,6 +40,7 @@ def blocked_log(caplog, level=logging.DEBUG):
     assert not timed_out.is_set(), "progress depended on the log handler"
 
 
+@pytest.mark.slow
 def test_all_holders_are_notified_at_deadline(zkfence_ensemble, zkfence_namespace, caplog):
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as network,
@@ -73,6 +74,7 @@ def test_blocked_log_handler_does_not_block_event_loop_on_lock_loss(zk, other_zk
         asyncio.run(asyncio.wait_for(lead(), TIMEOUT))
 
 
+@pytest.mark.slow
 def test_deleted_node_is_detected_while_kazoo_watcher_blocks(zkfence_ensemble, zk, zkfence_namespace):
     unblocked = threading.Event()
     with zkfence_ensemble.client(timeout=6) as plain, FencedLock(plain, "a", namespace=zkfence_namespace) as grant:

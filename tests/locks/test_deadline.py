@@ -99,6 +99,7 @@ def advance_clock(session: Session, monkeypatch: pytest.MonkeyPatch, seconds: fl
 # --- unreachable servers ---
 
 
+@pytest.mark.slow
 def test_grant_is_lost_by_deadline_if_server_hangs_and_client_recovers(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,6 +130,7 @@ def test_grant_is_lost_by_deadline_if_server_hangs_and_client_recovers(
             assert client.get_children(again.path.rpartition("/")[0]) == [again.path.rpartition("/")[2]]
 
 
+@pytest.mark.slow
 def test_safety_margin_is_capped_for_long_sessions(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +149,7 @@ def test_safety_margin_is_capped_for_long_sessions(
         assert left[0] <= 0.1
 
 
+@pytest.mark.slow
 def test_remaining_time_decreases_in_outage_and_recovers_with_heartbeat(
     server: LocalEnsemble, zkfence_namespace: str
 ) -> None:
@@ -163,6 +166,7 @@ def test_remaining_time_decreases_in_outage_and_recovers_with_heartbeat(
         assert grant.remaining() == 0
 
 
+@pytest.mark.slow
 def test_grant_survives_leader_failover(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
     with zkfence.connect(ensemble3.hosts, session_timeout=20.0) as client:
         with FencedLock(client, "a", namespace=zkfence_namespace).acquire() as grant:
@@ -178,6 +182,7 @@ def test_grant_survives_leader_failover(ensemble3: LocalEnsemble, zkfence_namesp
         leader.wait_until_serving()
 
 
+@pytest.mark.slow
 def test_read_only_connection_grants_no_locks(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
     """A server without a quorum accepts new read-only sessions but rejects existing sessions."""
     *killed, last = ensemble3.nodes
@@ -210,6 +215,7 @@ def test_read_only_connection_grants_no_locks(ensemble3: LocalEnsemble, zkfence_
 # --- process pauses ---
 
 
+@pytest.mark.slow
 def test_grant_raises_on_first_use_after_long_pause(server: LocalEnsemble, zkfence_namespace: str) -> None:
     program = str(Path(__file__).with_name("tools") / "polling_process.py")
     arguments = [sys.executable, program, server.hosts, zkfence_namespace, str(MAX_TIMEOUT)]
@@ -227,6 +233,7 @@ def test_grant_raises_on_first_use_after_long_pause(server: LocalEnsemble, zkfen
             worker.kill()
 
 
+@pytest.mark.slow
 def test_acquire_never_returns_expired_grant(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -344,6 +351,7 @@ def test_clock_includes_suspend_time() -> None:
 # --- heartbeats ---
 
 
+@pytest.mark.slow
 def test_locks_in_one_session_share_heartbeat(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
@@ -363,6 +371,7 @@ def test_locks_in_one_session_share_heartbeat(
         grant.release()
 
 
+@pytest.mark.slow
 def test_heartbeat_runs_while_waiting(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, other: FencedLock,
     in_background: RunInBackground,
@@ -377,6 +386,7 @@ def test_heartbeat_runs_while_waiting(
     waiting.result().release()
 
 
+@pytest.mark.slow
 def test_heartbeat_survives_thread_start_failure(
     connect: Callable[..., zkfence.Client], other_zk: KazooClient, zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
@@ -405,6 +415,7 @@ def test_heartbeat_survives_thread_start_failure(
         assert grant.lost.wait(60)
 
 
+@pytest.mark.slow
 def test_heartbeat_stops_when_idle_and_restarts(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
@@ -424,6 +435,7 @@ def test_heartbeat_stops_when_idle_and_restarts(
         assert grant.token < again.token
 
 
+@pytest.mark.slow
 def test_idle_heartbeat_resumes_with_next_grant(connect, zkfence_namespace, monkeypatch):
     client = connect(session_timeout=6.0)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
@@ -505,6 +517,7 @@ def test_frequent_acquisitions_need_no_heartbeat(
     assert len(spy.sent_at) <= 1
 
 
+@pytest.mark.slow
 def test_lost_heartbeat_response_does_not_lose_lock(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as proxy,
@@ -521,6 +534,7 @@ def test_lost_heartbeat_response_does_not_lose_lock(zkfence_ensemble: LocalEnsem
         assert not grant.lost.is_set()
 
 
+@pytest.mark.slow
 def test_unanswered_heartbeat_is_not_resent(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     """Detecting a half-open connection is left to kazoo."""
     with (
@@ -538,6 +552,7 @@ def test_unanswered_heartbeat_is_not_resent(zkfence_ensemble: LocalEnsemble, zkf
         FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60).release()
 
 
+@pytest.mark.slow
 def test_denied_heartbeat_still_extends_lease(
     connect: Callable[..., zkfence.Client], zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
@@ -618,6 +633,7 @@ def test_deadline_is_unverified_without_negotiated_timeout(
             assert grant.remaining() <= MAX_TIMEOUT
 
 
+@pytest.mark.slow
 def test_negotiated_session_timeout_overrides_configured_values(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,8 @@ import pytest
 
 from zkfence.testing import LocalEnsemble
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import sys
 import eventlet

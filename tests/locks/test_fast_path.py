@@ -682,6 +682,7 @@ class Chaos:
         self.done[what] += 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acts", [100, pytest.param(2000, marks=pytest.mark.long)], ids=["short", "long"])
 def test_chaos_preserves_mutual_exclusion_and_progress(
     connect: Connect, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, acts: int,

@@ -13,6 +13,8 @@ from zkfence.testing import LocalEnsemble
 
 from .tools.greenlets import STEPS
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("tools") / "greenlets.py"
 
 

@@ -19,6 +19,8 @@ from zkfence._core._operations import Backoff
 from zkfence._session import _session
 from zkfence._session._session import Session
 
+pytestmark = pytest.mark.slow
+
 SESSION_TIMEOUT = 4.0
 own_loop_only = pytest.mark.skipif(bool(incompatibilities()), reason="the fallback loop reports no responses")
 

@@ -85,6 +85,7 @@ def test_timeout_raises_and_leaves_no_node(lock: FencedLock, other: FencedLock, 
         eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder's node is left")
 
 
+@pytest.mark.slow
 def test_repeated_timeouts_leak_nothing(
     lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, nodes: Nodes
 ) -> None:

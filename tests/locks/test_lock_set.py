@@ -188,6 +188,7 @@ def test_interrupted_release_still_frees_all_locks(
     eventually(lambda: not nodes.contenders("a") + nodes.contenders("b"), "both are free")
 
 
+@pytest.mark.slow
 def test_release_during_outage_waits_once_for_all_locks(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -127,6 +127,7 @@ def test_xids_are_not_reused_after_reconnect(
     assert numbers == sorted(set(numbers))
 
 
+@pytest.mark.slow
 def test_lost_create_response_is_resolved_on_lagging_follower(
     ensemble3: LocalEnsemble, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
@@ -165,6 +166,7 @@ def test_lost_create_response_is_resolved_on_lagging_follower(
         eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tries", [300, pytest.param(1000, marks=pytest.mark.long)])
 def test_try_acquire_leaves_no_node_on_flapping_connection(
     proxy: Proxy, lock: FencedLock, other: FencedLock, nodes: Nodes, tries: int
@@ -236,6 +238,7 @@ def test_acquire_without_responses_times_out_and_cleans_up(proxy: Proxy, lock: F
 # --- failures while holding or waiting ---
 
 
+@pytest.mark.slow
 def test_grant_survives_lost_heartbeat_response(
     zkfence_ensemble: LocalEnsemble, nodes: Nodes, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
@@ -267,6 +270,7 @@ def test_grant_survives_lost_heartbeat_response(
         each.result()
 
 
+@pytest.mark.slow
 def test_node_of_previous_session_does_not_grant_lock(
     proxy: Proxy, proxied_zk: zkfence.Client, lock: FencedLock, nodes: Nodes
 ) -> None:
@@ -291,6 +295,7 @@ def test_node_of_previous_session_does_not_grant_lock(
             assert nodes.contenders("a") == [new.path]
 
 
+@pytest.mark.slow
 def test_waiter_paused_beyond_session_timeout_requeues(
     lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, nodes: Nodes, zkfence_ensemble: LocalEnsemble,
     zkfence_namespace: str,
@@ -320,6 +325,7 @@ def test_waiter_paused_beyond_session_timeout_requeues(
         assert process.wait(60) == 0
 
 
+@pytest.mark.slow
 def test_grants_survive_leader_crash(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
     leader = ensemble3.leader()
     addresses = [leader.address, *(node.address for node in ensemble3.nodes if node is not leader)]

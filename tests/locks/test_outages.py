@@ -20,6 +20,8 @@ from zkfence.testing import LocalEnsemble
 
 from .conftest import Background
 
+pytestmark = pytest.mark.slow
+
 RunInBackground = Callable[[Callable[[], Any]], Background]
 
 

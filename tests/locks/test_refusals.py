@@ -51,6 +51,7 @@ def test_throttled_requests_are_retried(
         eventually(lambda: nodes.contenders("a") == nodes.contenders("s") == [], "all nodes are deleted")
 
 
+@pytest.mark.slow
 def test_throttled_heartbeats_do_not_flood_server(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     granted = threading.Event()  # after a stall, the acquisition needs a transaction to confirm its lease
 
@@ -69,6 +70,7 @@ def test_throttled_heartbeats_do_not_flood_server(zkfence_ensemble: LocalEnsembl
         assert proxy.requests[MULTI] - before <= 30
 
 
+@pytest.mark.slow
 def test_release_succeeds_if_watermark_exceeds_quota(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_queue, "_SHORT_QUEUE", 0)
     with LocalEnsemble(config={"enforceQuota": "true"}) as ensemble, zkfence.connect(ensemble.hosts) as client:

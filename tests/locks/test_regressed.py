@@ -119,6 +119,7 @@ def test_token_regressed_is_not_raised_if_other_session_owns_node(lock: FencedLo
         attempt.session_id = own
 
 
+@pytest.mark.slow
 def test_token_regressed_is_not_raised_on_lagging_follower(
     zkfence_ensemble3: LocalEnsemble, store: MemoryReceiver, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -59,6 +59,7 @@ def test_disconnect_during_release_leaves_no_node(
         assert again.token > grant.token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("session_timeout", [TIMEOUT])
 def test_release_during_outage_times_out_and_continues_in_background(
     lock: FencedLock, proxy: Proxy, nodes: Nodes
@@ -122,6 +123,7 @@ def test_create_in_flight_at_timeout_is_cleaned_up(lock: FencedLock, proxy: Prox
     eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("session_timeout", [TIMEOUT])
 def test_background_cleanup_stops_at_session_expiry(
     lock: FencedLock, proxy: Proxy, nodes: Nodes,

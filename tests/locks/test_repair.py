@@ -135,6 +135,7 @@ def test_repair_queues_for_held_lock_and_later_waiters_requeue(
     assert nodes.contenders("a") == []
 
 
+@pytest.mark.slow
 def test_repair_does_not_disturb_concurrent_workers(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes
 ) -> None:

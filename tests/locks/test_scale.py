@@ -165,6 +165,7 @@ def hold_many(client: zkfence.Client, namespace: str, numbers: range) -> list[Gr
     return [FencedLock(client, f"reports/{number:06d}", namespace=namespace).acquire(timeout=60) for number in numbers]
 
 
+@pytest.mark.slow
 def test_held_lock_uses_little_memory(zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """Measure the lock, its grant and kazoo's watch (about a quarter of the total), excluding the name string.
 
@@ -247,6 +248,7 @@ def open_concurrently(connect: Connect, namespace: str, clients: int, names: int
         return [token for tokens in threads.map(open_share, range(clients)) for token in tokens]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("clients", "names"), [(8, 160), pytest.param(32, 10_000, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
 )
@@ -261,6 +263,7 @@ def test_concurrently_created_locks_never_exceed_namespace_epoch(
 # --- resource leaks ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cycles", [1000, pytest.param(10_000, marks=pytest.mark.long)])
 def test_repeated_acquisitions_leak_no_resources(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, cycles: int

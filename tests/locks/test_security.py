@@ -332,6 +332,7 @@ def sasl_options(username: str, password: str) -> dict[str, Any]:
     return {"mechanism": "DIGEST-MD5", "username": username, "password": password}
 
 
+@pytest.mark.slow
 def test_sasl_acl_admits_only_listed_user(
     sasl_ensemble: LocalEnsemble, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:

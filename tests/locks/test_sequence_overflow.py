@@ -82,6 +82,7 @@ def run_concurrently(*work: Callable[[], object]) -> None:
         background.result()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", COUNTERS)
 def test_concurrent_sessions_survive_counter_overflow(name: str, clients: list[zkfence.Client]) -> None:
     namespace = f"/{name}"
@@ -107,6 +108,7 @@ def test_concurrent_sessions_survive_counter_overflow(name: str, clients: list[z
     assert nodes.epochs("a") == [1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["ceiling", "shortly-before-the-end"])
 def test_concurrent_processes_survive_counter_overflow(name: str, ensemble: LocalEnsemble) -> None:
     namespace = f"/{name}-x"
@@ -203,6 +205,7 @@ class RandomDeleter:
                 self._zk.delete(f"{path}/{self._random.choice(names)}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("readers", [0, 2], ids=["exclusive", "readers too"])  # readers among four threads
 @pytest.mark.parametrize(
     ("seed", "deletions"),

@@ -85,6 +85,7 @@ def assert_lock_is_freed(worker: Worker, other: FencedLock) -> None:
     print(f"free {time.monotonic() - worker.signalled_at:.3f} s after the signal")
 
 
+@pytest.mark.slow
 def test_unhandled_sigterm_keeps_lock_until_session_expiry(
     start: Callable[..., Worker], other: FencedLock, nodes: Nodes, zkfence_ensemble: LocalEnsemble
 ) -> None:
@@ -115,6 +116,7 @@ def test_sigterm_releases_locks_immediately(
     assert [nodes.contenders(name) for name in "abcd"] == [[]] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGHUP])
 def test_additional_signals_can_be_handled(
     start: Callable[..., Worker], other: FencedLock, signum: signal.Signals
@@ -126,6 +128,7 @@ def test_additional_signals_can_be_handled(
     worker.expect_exit(128 + signum)
 
 
+@pytest.mark.slow
 def test_ignored_signal_stays_ignored(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("ignores_hangup")
     worker.expect_line("holding")
@@ -134,6 +137,7 @@ def test_ignored_signal_stays_ignored(start: Callable[..., Worker], other: Fence
     worker.expect_exit(TERMINATED)
 
 
+@pytest.mark.slow
 def test_terminated_waiter_leaves_no_node(start: Callable[..., Worker], other: FencedLock, nodes: Nodes) -> None:
     with other:
         worker = start("waits")
@@ -144,6 +148,7 @@ def test_terminated_waiter_leaves_no_node(start: Callable[..., Worker], other: F
         worker.expect_exit(TERMINATED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.0, 0.004])
 def test_sigterm_during_acquire_leaves_no_node(
     start: Callable[..., Worker], other: FencedLock, nodes: Nodes, delay: float
@@ -156,6 +161,7 @@ def test_sigterm_during_acquire_leaves_no_node(
     assert nodes.contenders("a") == []
 
 
+@pytest.mark.slow
 def test_sigterm_during_finalizer_still_exits(start: Callable[..., Worker]) -> None:
     """Python ignores exceptions raised in `__del__`, so the exit must be raised outside of it."""
     worker = start("busy_in_finalizer")
@@ -274,6 +280,7 @@ def test_uncatchable_signal_leaves_other_handlers_unchanged() -> None:
     assert set(threading.enumerate()) <= threads
 
 
+@pytest.mark.slow
 def test_unresponsive_ensemble_does_not_block_closing_other_sessions(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, nodes: Nodes
 ) -> None:
@@ -314,9 +321,10 @@ def test_main_thread_waits_in_bounded_intervals(
 
     monkeypatch.setattr(AutoResetEvent, "wait", recorded)
     grant = other.acquire()
-    releasing = in_background(lambda: (time.sleep(1.2), grant.release()))
+    releasing = in_background(lambda: (eventually(lambda: len(lock.contenders()) == 2, "queued"), grant.release()))
     lock.acquire().release()
     releasing.result()
+    assert waits
     assert all(timeout is not None and timeout <= 1.0 for timeout in waits), waits
 
 

@@ -15,6 +15,8 @@ from kazoo.client import KazooClient
 
 from zkfence.testing import LocalEnsemble
 
+pytestmark = pytest.mark.slow
+
 PROCESSES, THREADS = 4, 8
 WORKER = Path(__file__).with_name("tools") / "contending_process.py"
 

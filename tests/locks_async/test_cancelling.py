@@ -117,6 +117,7 @@ async def test_asyncio_timeouts_and_task_groups_leave_no_node(
     await (await other.acquire(timeout=60)).release()
 
 
+@pytest.mark.slow
 async def test_random_cancellations_leave_no_nodes(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
@@ -260,6 +261,7 @@ def run_until_queued(loop: asyncio.AbstractEventLoop, nodes: Nodes, number: int)
     loop.run_until_complete(asyncio.sleep(0.05))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forgotten", [False, True])
 def test_waiter_on_closed_loop_does_not_block_queue(
     lock: FencedLock, other: FencedLock, nodes: Nodes, forgotten: bool
@@ -286,6 +288,7 @@ def test_waiter_on_closed_loop_does_not_block_queue(
     gc.collect()  # finalize the tasks while the loop's exception handler is still set
 
 
+@pytest.mark.slow
 def test_closing_loop_with_requests_in_flight_is_harmless(
     lock: FencedLock, nodes: Nodes, zkfence_ensemble: LocalEnsemble, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -323,6 +326,7 @@ async def test_cancellation_is_not_reported_as_timeout(lock: FencedLock, other: 
         await nodes.wait_for(1)
 
 
+@pytest.mark.slow
 async def test_cancelled_connect_leaves_no_session(zkfence_ensemble: LocalEnsemble) -> None:
     def sessions() -> int:
         return zkfence_ensemble.nodes[0]._send_command("cons").count("sid=0x")

@@ -33,6 +33,7 @@ async def test_work_is_cancelled_on_lock_loss_and_stop(lock: FencedLock, other_z
     assert await lock.holder() is None
 
 
+@pytest.mark.slow
 async def test_outage_ends_term_and_new_term_follows(
     connect: Callable[..., zkfence.Client], zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:

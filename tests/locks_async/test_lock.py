@@ -158,6 +158,7 @@ async def test_timeout_error_names_holder_or_reports_no_response(
             server.resume()
 
 
+@pytest.mark.slow
 async def test_timeout_is_not_reset_when_predecessors_leave(lock: FencedLock, nodes: Nodes) -> None:
     """One deadline covers the whole call, regardless of how many predecessors it waits for."""
     deadlines = [1 + 0.01 * number for number in range(100)]

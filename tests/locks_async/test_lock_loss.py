@@ -140,6 +140,7 @@ async def test_request_dropped_with_expired_session_is_abandoned(
     await (await acquiring).release()
 
 
+@pytest.mark.slow
 async def test_outage_longer_than_lease_sets_lost(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, zkfence_ensemble: LocalEnsemble
 ) -> None:

@@ -64,6 +64,7 @@ async def start(lock: FencedLock, number: int, timeout: float) -> list[asyncio.T
     return tasks
 
 
+@pytest.mark.slow
 async def test_waiters_are_served_in_order_without_threads_or_stalls(
     zkfence_zk: KazooClient, zkfence_namespace: str, zkfence_ensemble: LocalEnsemble, nodes: Nodes
 ) -> None:
@@ -98,6 +99,7 @@ async def test_waiters_are_served_in_order_without_threads_or_stalls(
     assert most <= before + 1
 
 
+@pytest.mark.slow
 async def test_plain_kazoo_client_does_not_block_loop_on_hung_server(
     zkfence_zk: KazooClient, zkfence_namespace: str, zkfence_ensemble: LocalEnsemble, nodes: Nodes
 ) -> None:
@@ -112,6 +114,7 @@ async def test_plain_kazoo_client_does_not_block_loop_on_hung_server(
     assert monitor.longest < STALL
 
 
+@pytest.mark.slow
 async def test_full_wakeup_pipe_does_not_block_event_loop(
     zkfence_zk: KazooClient, zkfence_namespace: str, zkfence_ensemble: LocalEnsemble, nodes: Nodes
 ) -> None:
@@ -127,6 +130,7 @@ async def test_full_wakeup_pipe_does_not_block_event_loop(
     assert monitor.longest < STALL
 
 
+@pytest.mark.slow
 async def test_simultaneous_waiters_cause_no_thundering_herd(
     zkfence_zk: KazooClient, zkfence_namespace: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,6 +182,7 @@ async def use(lock: Any) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [FencedLock, FencedReadLock])
 async def test_new_waiters_share_get_children_requests(
     zkfence_zk: KazooClient, zkfence_namespace: str, nodes: Nodes, requests: list[Operation], kind: Any
@@ -192,6 +197,7 @@ async def test_new_waiters_share_get_children_requests(
     assert requests.count(counter) < 50
 
 
+@pytest.mark.slow
 async def test_concurrent_creation_of_locks_rarely_conflicts(
     zkfence_zk: KazooClient, zkfence_namespace: str, requests: list[Operation]
 ) -> None:
@@ -271,6 +277,7 @@ async def test_requests_in_flight_stay_within_limit(
     await eventually(lambda: limit._in_use == 0, "all capacity is released")  # by kazoo's connection thread
 
 
+@pytest.mark.slow
 async def test_repeated_acquisition_leaks_no_resources(zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     session = lock._session

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 import tomllib
 
-import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -25,9 +26,9 @@ def _requirements() -> list[str]:
     return sorted(text for text in required if Requirement(text).name != project["name"])
 
 
-@pytest.mark.parametrize("line", LINES, ids=lambda line: line.split("==")[0])
-def test_each_package_is_pinned_with_hashes(line: str) -> None:
-    assert _HASHED.fullmatch(line)
+def test_each_package_is_pinned_with_hashes() -> None:
+    assert LINES
+    assert [line for line in LINES if not _HASHED.fullmatch(line)] == []
 
 
 def test_constraints_have_no_urls_or_options() -> None:
@@ -35,15 +36,30 @@ def test_constraints_have_no_urls_or_options() -> None:
     assert not [line for line in LINES if line.startswith(("-", "/"))]
 
 
-@pytest.mark.parametrize("text", _requirements())
-def test_constraints_satisfy_project_requirement(text: str) -> None:
-    wanted = Requirement(text)
+def test_constraints_satisfy_project_requirements() -> None:
     pinned = [Requirement(line.partition("--hash")[0]) for line in LINES]
 
-    # A package can have different pins for different Python versions.
-    versions = [one.specifier for one in pinned if canonicalize_name(one.name) == canonicalize_name(wanted.name)]
-    assert versions
-    assert all(wanted.specifier.contains(str(version).removeprefix("==")) for version in versions)
+    for wanted in map(Requirement, _requirements()):
+        # A package can have different pins for different Python versions.
+        versions = [one.specifier for one in pinned if canonicalize_name(one.name) == canonicalize_name(wanted.name)]
+        assert versions, wanted
+        assert all(wanted.specifier.contains(str(version).removeprefix("==")) for version in versions), wanted
+
+
+def _installed_for(*groups: str) -> set[str]:
+    pins = subprocess.check_output([sys.executable, ROOT / "scripts" / "pins.py", *groups], text=True)
+    return set(re.findall(r"^([a-z0-9-]+)==", pins, re.MULTILINE))
+
+
+def test_all_groups_together_install_every_pin() -> None:
+    assert _installed_for(*PYPROJECT["dependency-groups"]) == {line.partition("==")[0] for line in LINES}
+
+
+def test_group_installs_its_indirect_dependencies_and_no_other_group() -> None:
+    installed = _installed_for("test")
+
+    assert {"kazoo", "redis", "django", "asgiref"} <= installed
+    assert not {"hatchling", "dask", "pandas", "mysqlclient", "sphinx"} & installed
 
 
 def test_kazoo_2_10_is_excluded() -> None:

@@ -143,6 +143,7 @@ def run_kit(tests: list[str], directory: Path) -> Outcomes:
     return found
 
 
+@pytest.mark.slow
 def test_kit_distinguishes_good_receiver_from_sample_of_bad_ones(tmp_path: Path) -> None:
     expected = {(kit, test): kit == "Good" for bad in SAMPLE for test in CAUGHT[bad] for kit in (bad, "Good")}
     found = run_kit([f"{BAD}::Test{kit}::{test}" for kit, test in expected], tmp_path)

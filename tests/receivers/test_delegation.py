@@ -84,6 +84,7 @@ def write_part(root, delegate, name):
         store.claim_folder("r", delegate).write(name, b"rows")
 
 
+@pytest.mark.slow
 def test_pool_tasks_and_holder_write_concurrently_until_superseded(zk, grant, tmp_path):
     delegate = grant.delegate()
     with FileReceiver(tmp_path) as store, ProcessPoolExecutor(2, get_context("spawn")) as pool:

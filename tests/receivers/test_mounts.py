@@ -126,6 +126,7 @@ for url in sys.argv[1:]:
 """
 
 
+@pytest.mark.slow
 def test_real_read_only_and_single_file_mounts(tmp_path: Path) -> None:
     unshare = ["unshare", "--mount", *([] if os.geteuid() == 0 else ["--map-root-user"])]
     host = tmp_path / "host"

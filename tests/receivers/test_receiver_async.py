@@ -120,6 +120,7 @@ def test_cancelled_request_releases_lock_even_if_it_fails(gated: GatedStore) -> 
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_loop_shutdown_waits_for_running_request(gated: GatedStore) -> None:
     grant = Grant()
 

@@ -193,6 +193,7 @@ for request in [
 """
 
 
+@pytest.mark.slow
 def test_floor_is_enforced_for_older_version(db, tmp_path):
     db.store.claim("r", stamp(4))
     assert retire(db.store) == 1

@@ -94,6 +94,7 @@ def test_existing_directory_with_unencoded_name_is_reported(tmp_path: Path) -> N
         store.claim_folder("my job", stamp(7))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a/b.csv", "report 1.csv"])
 def test_existing_object_with_unencoded_name_is_reported(zkfence_moto: LocalMoto, tmp_path: Path, name: str) -> None:
     prefix = tmp_path.name
@@ -111,6 +112,7 @@ def test_existing_object_with_unencoded_name_is_reported(zkfence_moto: LocalMoto
         client.close()
 
 
+@pytest.mark.slow
 def test_adopted_object_does_not_block_resource_named_like_its_key(zkfence_moto: LocalMoto, tmp_path: Path) -> None:
     prefix = tmp_path.name
     client = zkfence_moto.client()

@@ -14,6 +14,8 @@ from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._signals import has_exited
 from zkfence_receivers.testing._wait import wait_until
 
+pytestmark = pytest.mark.slow
+
 REDIS = """
 from zkfence_receivers.testing import LocalRedis
 server = LocalRedis()

@@ -16,6 +16,8 @@ from zkfence_receivers.testing import _server
 from zkfence_receivers.testing._signals import has_exited
 from zkfence_receivers.testing._wait import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def one_node() -> Iterator[LocalEnsemble]:

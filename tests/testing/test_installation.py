@@ -99,6 +99,7 @@ def test_java_falls_back_from_java_home_to_path(without_zookeeper: Path, monkeyp
     assert find_installation().java == str(java)
 
 
+@pytest.mark.slow
 def test_starts_from_release_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     installed = find_installation().classpath.split(os.pathsep)
     jars = [Path(entry) for entry in installed if Path(entry).is_file()]

@@ -7,6 +7,8 @@ import pytest
 
 from zkfence_receivers.testing import LocalMariaDB
 
+pytestmark = pytest.mark.slow
+
 SAFE = "@@innodb_flush_log_at_trx_commit, @@innodb_doublewrite, @@sync_binlog"
 
 

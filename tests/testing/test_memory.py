@@ -115,6 +115,7 @@ WATCH_ON_ROLLED_BACK_WRITE = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @example(requests=WATCH_ON_ROLLED_BACK_WRITE)
 @given(requests=requests)

@@ -18,6 +18,8 @@ from zkfence_receivers.testing import LocalPgBouncer, LocalPostgres, ServerFaile
 from zkfence_receivers.testing._signals import children_of, has_exited
 from zkfence_receivers.testing._wait import wait_until
 
+pytestmark = pytest.mark.slow
+
 SAFE = ("fsync", "full_page_writes", "synchronous_commit")
 PROGRAM = """
 from zkfence_receivers.testing import LocalPgBouncer, LocalPostgres

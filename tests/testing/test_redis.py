@@ -19,6 +19,8 @@ from zkfence_receivers.testing._process import ServerProcess
 from zkfence_receivers.testing._signals import freeze, has_exited, thaw
 from zkfence_receivers.testing._wait import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[LocalRedis]:

@@ -21,6 +21,8 @@ from zkfence.testing import LocalEnsemble, Zombie, ZombieError, holding, waiting
 from zkfence_receivers.testing._signals import _thread_states, has_exited
 from zkfence_receivers.testing._wait import wait_until
 
+pytestmark = pytest.mark.slow
+
 LOCK = "reports/7 – é"
 
 # Worker programs. Each prints "ready" once it is set up, and "lost" when it detects the session expiry.

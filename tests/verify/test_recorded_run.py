@@ -8,9 +8,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.tools.waiting import eventually
 from zkfence.testing import LocalEnsemble, Zombie, holding
 from zkfence.verify import Invariant, Nodes, Operation, Report, check, read_history
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 

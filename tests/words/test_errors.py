@@ -6,7 +6,6 @@ import pickle
 from collections.abc import Iterator
 
 import pytest
-from celery import Celery
 
 import zkfence
 import zkfence_receivers as receivers
@@ -67,8 +66,11 @@ def test_errors_survive_pickling(error: ZkfenceError) -> None:
     assert again.__dict__ == error.__dict__
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", examples(), ids=lambda error: type(error).__name__)
 def test_errors_keep_class_and_message_in_celery_json_results(error: ZkfenceError) -> None:
+    from celery import Celery
+
     with Celery(broker="memory://", backend="cache+memory://", set_as_current=False) as app:
         app.backend.mark_as_failure("task", error)
         again = app.backend.get_task_meta("task")["result"]

@@ -56,6 +56,7 @@ def test_wire_format_is_canonical_decimal(value: int) -> None:
     assert pickle.loads(pickle.dumps(token)) == token
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_parse_accepts_only_canonical_form(text: str) -> None:
     try:

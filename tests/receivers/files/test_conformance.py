@@ -128,6 +128,7 @@ class TestFiles(ReceiverConformance):
         return FileHarness(tmp_path / "store", xattrs=True)
 
 
+@pytest.mark.slow
 class TestFilesWithSidecars(Variant):
     required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
@@ -136,6 +137,7 @@ class TestFilesWithSidecars(Variant):
         return FileHarness(tmp_path / "store", xattrs=False)
 
 
+@pytest.mark.slow
 class TestFolders(Variant):
     stops = 24
     required = HOOKS.keys() - FolderHarness.lacks.keys()

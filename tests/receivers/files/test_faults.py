@@ -32,6 +32,7 @@ def files_of(store: FileReceiver) -> set[str]:
     return {str(path.relative_to(root)) for path in root.rglob("*") if path.is_file() and "+store" not in path.name}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "how", ["kill", "fail", *(pytest.param(how, marks=pytest.mark.long) for how in ("kill-warm", "fail-warm"))]
 )

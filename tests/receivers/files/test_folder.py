@@ -367,6 +367,7 @@ def test_reset_lowers_folder_mark(store: FileReceiver) -> None:
         store.apply_stamped_files("job", {"a": b"two"}, stamp(6))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "fail", *(pytest.param(how, marks=pytest.mark.long) for how in WARM)])
 def test_change_is_atomic_if_interrupted_at_any_syscall(how: str) -> None:
     sweep = subprocess.run(

@@ -178,6 +178,7 @@ def test_acknowledged_changes_survive_power_loss(scenario: Scenario) -> None:
     assert violation is None, violation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["writes"], indirect=True)
 def test_every_fsync_is_needed(scenario: Scenario) -> None:
     """Omitting any one fsync must violate a guarantee. This also validates the disk model."""

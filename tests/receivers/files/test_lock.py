@@ -205,6 +205,7 @@ def test_reentrant_request_is_rejected(store: FileReceiver, monkeypatch: pytest.
         assert other.claim("report", Stamp(7, op=3)).read() == b"one"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeping", list(Keeping))
 def test_signal_storm_leaks_no_locks_or_descriptors(tmp_path: Path, keeping: Keeping) -> None:
     storm = subprocess.run(

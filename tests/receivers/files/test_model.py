@@ -46,6 +46,7 @@ def outcome_of(receiver: Receiver, request: Request) -> Reply | tuple[type[Excep
         return type(error), getattr(error, "mark", None)
 
 
+@pytest.mark.slow
 @given(sequence=st.lists(requests, min_size=1, max_size=12))
 def test_request_sequences_match_memory_receiver(
     store: FileReceiver, sequence: list[tuple[Action, Stamp, bytes]]

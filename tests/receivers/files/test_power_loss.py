@@ -233,6 +233,7 @@ def test_acknowledged_changes_survive_power_loss(scenario: Scenario) -> None:
 
 
 # adoption rewrites identical content, which would hide a missing fsync
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["a life"], indirect=True)
 def test_every_fsync_is_needed(scenario: Scenario) -> None:
     """Omitting any one fsync must violate a guarantee. This also validates the disk model."""

@@ -33,6 +33,7 @@ def view(store: FileReceiver) -> list[object]:
     return seen
 
 
+@pytest.mark.slow
 def test_reader_sees_recovered_state_after_any_crash(writer, root, monkeypatch):
     images = []
 

@@ -98,6 +98,7 @@ def test_truncated_log_record_does_not_corrupt_next_record(store: FileReceiver, 
     assert (half, json.loads(whole)["reason"]) == ('{"v":1,"half', "why")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "fail"])
 def test_reset_is_atomic_if_interrupted_at_any_syscall(keeping: Keeping, how: str) -> None:
     sweep = subprocess.run(

@@ -59,6 +59,7 @@ def server() -> Iterator[LocalGateways]:
         yield server
 
 
+@pytest.mark.slow
 class TestHttp(Variant):
     required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 

@@ -73,6 +73,7 @@ def test_write_after_lease_loss_is_rejected_even_without_newer_claim(
         grant.release()
 
 
+@pytest.mark.slow
 def test_zookeeper_outage_fails_writes_but_not_reads(
     zk: zkfence.Client, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:

@@ -287,6 +287,7 @@ def test_invalid_key_error_does_not_leak_key() -> None:
     assert "s3cret" not in str(caught.value)
 
 
+@pytest.mark.slow
 def test_forked_child_uses_separate_connections(receiver: HttpReceiver) -> None:
     receiver.claim("r", Grant(7)).write(b"parent")
     child = os.fork()

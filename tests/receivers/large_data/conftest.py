@@ -3,12 +3,19 @@ from contextlib import closing
 import pytest
 from obstore.store import MemoryStore
 
+from tests.tools.tiers import slow
+
 from ..object_store.conftest import azurite as azurite
 from .tools.backends import S3, Files, Obstore
 
 
 @pytest.fixture(
-    params=["xattr", "sidecar", "s3", "obstore", *(pytest.param(n, marks=pytest.mark.long) for n in ("moto", "azure"))]
+    params=[
+        "xattr",
+        "obstore",
+        *slow("sidecar", "s3"),
+        *(pytest.param(n, marks=pytest.mark.long) for n in ("moto", "azure")),
+    ]
 )
 def backend(request, tmp_path):
     if request.param in ("s3", "moto"):

@@ -13,6 +13,7 @@ from unittest import mock
 
 import pytest
 
+from tests.tools.tiers import slow
 from zkfence_receivers import FileReceiver, ReceiverError, StaleToken, StoreFailed, UnsafeStore
 from zkfence_receivers.conformance import Grant
 
@@ -66,7 +67,7 @@ def test_empty_stage_requires_allow_empty(store, dataset):
     assert store.snapshot("sales").files == []
 
 
-@pytest.mark.parametrize("backend", ["xattr", "s3", "obstore"], indirect=True)
+@pytest.mark.parametrize("backend", ["xattr", "obstore", *slow("s3")], indirect=True)
 def test_marker_files_do_not_count_as_data(backend, store, dataset):
     names = "_SUCCESS", "._SUCCESS.crc", "day=1/_SUCCESS", "_committed_71", "_common_metadata", "_temporary/0/part-0"
     names += (".spark-staging-1/part-0",)
@@ -181,14 +182,14 @@ def test_hard_linked_file_keeps_mode_and_modification_is_detected(backend, store
         store.snapshot("sales")
 
 
-@pytest.mark.parametrize("backend", ["s3", "obstore"], indirect=True)
+@pytest.mark.parametrize("backend", ["obstore", *slow("s3")], indirect=True)
 def test_object_at_stage_path_prevents_commit(backend, store, dataset):
     with pytest.raises(StoreFailed, match="itself"), dataset.stage(allow_empty=True) as stage:
         backend.put(stage.path, b"data")
     assert (contents(store.snapshot("sales")), backend.versions()) == (OLD, 1)
 
 
-@pytest.mark.parametrize("backend", ["xattr", "s3", "obstore"], indirect=True)
+@pytest.mark.parametrize("backend", ["xattr", "obstore", *slow("s3")], indirect=True)
 def test_write_after_commit_with_keep_path_is_detected(backend, store, dataset):
     stage = commit(backend, dataset, OLD, keep_path=True)
     backend.put(f"{stage.path}/extra", b"late")
@@ -204,6 +205,7 @@ def test_write_after_commit_with_keep_path_is_detected(backend, store, dataset):
         store.snapshot("sales")
 
 
+@pytest.mark.slow
 @on_files
 def test_pyarrow_and_duckdb_read_partition_column(backend, store, dataset):
     import duckdb

@@ -17,6 +17,7 @@ from .tools.backends import S3, Files, commit, contents
 from .tools.killed_writer import NAMES
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("backend", ["xattr", "sidecar", "s3"], indirect=True)
 @pytest.mark.parametrize("kills", [3, pytest.param(100, marks=pytest.mark.long)])

@@ -10,6 +10,8 @@ from zkfence_receivers import Stamp
 from ...compat.tools.baselines import environment_for, sources_of
 from .tools.backends import Files, commit, contents
 
+pytestmark = pytest.mark.slow
+
 OLD = """
 import os, pathlib, sys, zkfence_receivers as old
 assert old.__file__.startswith(os.getcwd())

@@ -10,6 +10,7 @@ import obstore
 import pytest
 from obstore.store import MemoryStore
 
+from tests.tools.tiers import slow
 from zkfence_receivers import StoreFailed
 from zkfence_receivers._object_store import _s3_multipart, _staged
 from zkfence_receivers.conformance import Grant
@@ -63,6 +64,7 @@ def backend(request, parts, monkeypatch):
         yield S3(client, server.bucket)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("backend", "mode", "size"),
     [
@@ -81,6 +83,7 @@ def test_parts_have_equal_size(store, parts, mode, size):
     assert len(parts) <= 10_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["s3"], indirect=True)
 def test_part_size_grows_for_large_streams_on_s3(store, parts):
     with store.claim("r", Grant(5)).open("wb") as file:
@@ -89,7 +92,7 @@ def test_part_size_grows_for_large_streams_on_s3(store, parts):
     assert len(parts) <= 10_000
 
 
-@pytest.mark.parametrize("backend", ["r2", "obstore"], indirect=True)
+@pytest.mark.parametrize("backend", ["obstore", *slow("r2")], indirect=True)
 def test_stream_fails_immediately_at_part_limit(backend, store):
     with pytest.raises(StoreFailed, match=r"10,000 parts.*w\+b"), store.claim("r", Grant(5)).open("wb") as file:
         file.write(bytes(160_001))

@@ -6,6 +6,7 @@ from unittest import mock
 
 import pytest
 
+from tests.tools.tiers import slow
 from zkfence_receivers import StoreFailed
 from zkfence_receivers.conformance import Grant, stamp
 
@@ -49,6 +50,7 @@ def test_replaced_version_is_retained_until_later_writer_sweeps(backend, store, 
         read(first)
 
 
+@pytest.mark.slow
 def test_retention_period_starts_at_replacement(store, publish):
     first = publish(b"1")
     time.sleep(0.05)  # File timestamps have a coarse resolution.
@@ -117,7 +119,7 @@ def test_backlog_is_removed_in_bounded_batches(backend, store):
         assert backend.versions() == left
 
 
-@pytest.mark.parametrize("backend", ["s3"], indirect=True)
+@pytest.mark.parametrize("backend", slow("s3"), indirect=True)
 def test_failed_delete_is_reported_without_failing_commit(backend, caplog):
     store = backend.open(retention=0)
     dataset = store.claim_dataset("r", Grant(5))

@@ -15,6 +15,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.tools.tiers import slow
 from zkfence_receivers import (
     FileReceiver,
     HttpReceiver,
@@ -33,7 +34,7 @@ from ..s3.tools.wire import Wire, error_response
 
 LARGE = os.urandom(2**20 + 1) * 17  # Large enough for two upload parts.
 ROWS = {"day": [1, 2], "item": ["tea", "café"]}
-on_s3 = pytest.mark.parametrize("backend", ["s3"], indirect=True)
+on_s3 = pytest.mark.parametrize("backend", slow("s3"), indirect=True)
 
 
 @pytest.fixture
@@ -43,6 +44,7 @@ def handle(store):
     return handle
 
 
+@pytest.mark.slow
 def test_data_frames_round_trip(handle):
     import pandas as pd
     import polars as pl

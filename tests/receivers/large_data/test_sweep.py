@@ -75,6 +75,7 @@ def listed(monkeypatch):
     return names
 
 
+@pytest.mark.slow
 @in_memory
 @pytest.mark.parametrize(("form", "new_grants"), [("stream", False), ("write", True)])
 def test_sweep_cost_is_bounded_when_listings_are_in_descending_order(backend, clock, listed, form, new_grants):

@@ -2,17 +2,17 @@
 
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
-import MySQLdb
 import pymysql
 import pytest
 
+from tests.tools.tiers import slow
 from zkfence_receivers import OutcomeUnknown, StaleToken
 from zkfence_receivers.conformance import Grant
 
-from .tools.bench import add
+from .tools.bench import add, mysqlclient
 
 
-@pytest.mark.parametrize("driver", [pymysql.Connection, MySQLdb.connect])
+@pytest.mark.parametrize("driver", [pymysql.Connection, *slow(mysqlclient)])
 @pytest.mark.parametrize("end", [None, "commit()", "BEGIN", "COMMIT AND CHAIN"])
 def test_disconnect_raises_stale_token_only_if_nothing_could_have_committed(bench, driver, end):
     server = bench.server

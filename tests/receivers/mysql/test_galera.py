@@ -77,6 +77,7 @@ def nodes():
                 yield first, second
 
 
+@pytest.mark.slow
 def test_stale_workers_do_not_abort_holder_on_other_node(nodes):
     first, second = nodes
     with contextlib.closing(Bench(first)) as bench, second.connect() as probe, contextlib.ExitStack() as old_block:

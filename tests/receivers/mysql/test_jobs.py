@@ -7,12 +7,12 @@ import hashlib
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-import MySQLdb
 import pymysql
 import pytest
 import sqlalchemy
 
 from tests.tools.lossy_proxy import Proxy
+from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
 from zkfence_receivers import (
     AlreadyApplied,
@@ -31,7 +31,7 @@ from zkfence_receivers.conformance import Grant, stamp
 from zkfence_receivers.conformance._vectors import VECTORS
 from zkfence_receivers.words import Action, Verdict, admit, refusal
 
-from .tools.bench import add
+from .tools.bench import add, mysqlclient
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
@@ -306,7 +306,7 @@ def test_round_trip_counts_with_multi_statements_disabled(bench):
         run(store, "a", Grant(9), statement="SELECT 1; SELECT 2")
 
 
-@pytest.mark.parametrize("driver", [pymysql.connect, MySQLdb.connect])
+@pytest.mark.parametrize("driver", [pymysql.connect, *slow(mysqlclient)])
 @pytest.mark.parametrize("mode", ["", "ANSI,NO_BACKSLASH_ESCAPES", "ORACLE"])
 def test_jobs_work_in_any_sql_mode(bench, driver, mode):
     if mode == "ORACLE" and not bench.is_mariadb:

@@ -117,6 +117,7 @@ def test_unfenced_write_from_mysql_cli_is_rejected(bench, store):
     assert orders(bench) == {1: 1, 2: 0}
 
 
+@pytest.mark.slow
 def test_django_migration_rejects_writes_outside_blocks(zkfence_mariadb):
     with contextlib.closing(MariaDB(zkfence_mariadb)) as database, contextlib.closing(Django(database)) as orm:
         store, connection = database.store, django.db.connections[orm.alias]

@@ -11,12 +11,12 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-import MySQLdb
 import pymysql
 import pytest
 from pymysql.constants import COMMAND
 
 from tests.tools.lossy_proxy import Proxy
+from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
 from zkfence_receivers import (
     Outbox,
@@ -29,7 +29,7 @@ from zkfence_receivers import (
 )
 from zkfence_receivers.conformance import Grant
 
-from .tools.bench import Bench, add
+from .tools.bench import Bench, add, mysqlclient
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
@@ -253,7 +253,9 @@ def test_lost_commit_response_then_newer_claim_raises_outcome_unknown(bench: Ben
             proxy.lose_reply("COMMIT", then=lambda: newer.claim("r", Grant(8)))
 
 
+@pytest.mark.slow
 def test_mysqlclient_connections_are_supported(bench: Bench) -> None:
+    import MySQLdb
 
     server = bench.server
     options = {"host": server.host, "user": "root", "password": server.password, "database": bench.database}
@@ -286,7 +288,7 @@ class EscapesBytesAsText(pymysql.Connection):
 
 
 @pytest.mark.parametrize("charset", ["utf8mb4", "latin1", "gbk", "sjis"])
-@pytest.mark.parametrize("driver", [pymysql.Connection, EscapesBytesAsText, MySQLdb.connect])
+@pytest.mark.parametrize("driver", [pymysql.Connection, EscapesBytesAsText, *slow(mysqlclient)])
 def test_bytes_are_stored_unchanged_with_every_driver_and_charset(bench, driver, charset):
     server, name, data = bench.server, "中' %s {0} \\", "中's".encode() + bytes(range(256))
     options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}

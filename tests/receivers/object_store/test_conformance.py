@@ -68,6 +68,7 @@ class TestAzurite(ReceiverConformance):
         return AzuriteHarness(azurite)
 
 
+@pytest.mark.slow
 class TestGoogle(Variant):
     required = REQUIRED
 

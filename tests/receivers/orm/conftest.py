@@ -6,10 +6,10 @@ import pytest
 
 from tests.tools.lossy_proxy import Proxy
 
-from .tools.orms import SETUPS, name_of
+from .tools.orms import SETUPS, in_tiers, name_of
 
 
-@pytest.fixture(params=SETUPS, ids=name_of)
+@pytest.fixture(params=in_tiers(SETUPS), ids=name_of)
 def setup(request):
     return request.param
 

@@ -219,6 +219,7 @@ def test_holder_superseded_during_block_gets_stale_token(db, orm, continues):
     assert db.things == {1: 222, 4: 4}
 
 
+@pytest.mark.slow
 @only(SyncSession)
 def test_stalled_block_is_terminated(db, orm):
     with pytest.raises(StaleToken), orm.block(orm.claim(idle_timeout=2)):

@@ -24,6 +24,8 @@ from zkfence.testing import LocalEnsemble
 
 from .tools.databases import Database
 
+pytestmark = pytest.mark.slow
+
 KILL_RUNNER = Path(__file__).parent / "tools" / "kill_runner.py"
 
 

@@ -14,6 +14,8 @@ from zkfence_receivers import OutboxEntry, StaleToken, _outbox
 from ..postgres.tools.bench import Grant
 from .test_outbox import FakeServer, FakeTerm, OutboxEnv, env
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["env"]
 
 PAST, FUTURE = "'2001-01-01'", "'2999-01-01'"

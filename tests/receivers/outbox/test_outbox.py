@@ -275,6 +275,7 @@ def test_timeout_or_cancellation_counts_as_failed_attempt(env: OutboxEnv, timeou
     assert timeout.__name__ in str(failed.error)
 
 
+@pytest.mark.slow
 def test_first_retry_waits_at_least_one_second(env: OutboxEnv) -> None:
     env.add(b"mail")
     tried = []
@@ -374,6 +375,7 @@ def test_entries_are_sent_only_once_durable(env: OutboxEnv) -> None:
     assert op_at_poll < op_at_send
 
 
+@pytest.mark.slow
 def test_backlog_of_large_entries_uses_bounded_memory(env: OutboxEnv) -> None:
     env.add(*40 * [bytes(1 << 20)])
     sent = []

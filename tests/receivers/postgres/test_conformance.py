@@ -126,6 +126,7 @@ class TestPostgres(ReceiverConformance):
             yield harness
 
 
+@pytest.mark.slow
 class TestPostgresForAsyncio(Variant):
     required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 

@@ -192,6 +192,7 @@ def test_lost_commit_response_then_newer_claim_raises_outcome_unknown(bench: Ben
     assert bench.rows == [1]
 
 
+@pytest.mark.slow
 def test_reconnects_after_server_restart(bench: Bench) -> None:
     with ConnectionPool(bench.server.dsn, min_size=3, max_size=4, timeout=20.0) as pool:
         handles = [bench.open(database).claim(name, Grant(7)) for name, database in (("a", pool), ("b", None))]

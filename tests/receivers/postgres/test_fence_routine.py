@@ -180,6 +180,7 @@ def test_next_claim_terminates_caller_stalled_in_copy(bench: Bench) -> None:
     stalled.close()
 
 
+@pytest.mark.slow
 def test_settings_are_transaction_local_behind_pooler(bench: Bench) -> None:
     show = "SELECT current_setting('idle_in_transaction_session_timeout'), current_setting('synchronous_commit')"
     bench.open().protect(bench.qualify("{}.rows"), resource="r")
@@ -218,6 +219,7 @@ def test_role_needs_only_execute_and_cannot_hijack_search_path(bench: Bench) -> 
         bench.add(bench.connection, 1)
 
 
+@pytest.mark.slow
 def test_non_durable_server_is_rejected_unless_asserted() -> None:
     call, text = "SELECT zkfence.fence('r', %s{})", Stamp(7).to_json()
     with LocalPostgres(config={"fsync": "off"}) as server, server.connect(autocommit=True) as connection:

@@ -167,6 +167,7 @@ def test_old_version_can_write_protected_table_only_in_fenced_change(
         bench.sql(UPDATE)
 
 
+@pytest.mark.slow
 def test_xid_wraparound_does_not_authorize_unfenced_write() -> None:
     with LocalPostgres() as server:
         with contextlib.closing(Bench(server)) as bench:

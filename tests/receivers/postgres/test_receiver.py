@@ -340,6 +340,7 @@ def pooler(zkfence_postgres: LocalPostgres) -> Iterator[LocalPgBouncer]:
         yield pooler
 
 
+@pytest.mark.slow
 def test_all_operations_work_through_transaction_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
     # Many clients share two server sessions, so any leftover session state would affect another client.
     first, second = bench.open(pooler.dsn), bench.open(pooler.dsn)
@@ -400,6 +401,7 @@ def test_statements_are_not_prepared_with_client_cursor(bench: Bench) -> None:
             assert handle.read() == b"%d" % number
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("receiver", ["threads", "tasks"])
 def test_forked_child_opens_new_connections(bench: Bench, receiver: str) -> None:
     script = Path(__file__).with_name("tools") / "forking_client.py"

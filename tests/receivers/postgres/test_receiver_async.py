@@ -86,6 +86,7 @@ def test_read_write_and_transaction(bench: Bench, source: str) -> None:
     assert bench.rows == [1, 4, 6]
 
 
+@pytest.mark.slow
 def test_concurrent_tasks_through_transaction_pooler(bench: Bench) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         async def work(name: str) -> None:
@@ -110,6 +111,7 @@ def test_connections_set_tcp_user_timeout(bench: Bench) -> None:
     run(bench, body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["conninfo", "pool"])
 def test_statements_are_prepared_only_without_pooler(bench: Bench, source: str) -> None:
     prepared = []

@@ -365,6 +365,7 @@ with store.claim("r", Grant(7)).transaction() as conn:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "lock_timeout", "level"),
     [
@@ -455,6 +456,7 @@ def test_statement_timeout_raises_store_busy(bench: Bench) -> None:
     handle.write(b"more")
 
 
+@pytest.mark.slow
 def test_delete_may_run_longer_than_lock_timeout(bench: Bench) -> None:
     store = bench.open(lock_timeout=1.0, idle_timeout=0.5)
     with long_timeouts(store):

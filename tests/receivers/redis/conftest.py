@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.tools.tiers import slow
 from zkfence_receivers.testing import LocalRedis
 
 from .tools.backends import WITHOUT_FUNCTIONS, Backend
@@ -18,7 +19,7 @@ def server() -> Iterator[LocalRedis]:
         yield server
 
 
-@pytest.fixture(scope="module", params=["redis, function", "redis, script", "valkey, function"])
+@pytest.fixture(scope="module", params=["redis, function", *slow("redis, script", "valkey, function")])
 def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
     kind, _, how = request.param.partition(", ")
     with LocalRedis(executable=valkey() if kind == "valkey" else None) as server:

@@ -13,6 +13,7 @@ from importlib.resources import files
 import pytest
 import redis
 
+from tests.tools.tiers import slow
 from zkfence_receivers import RedisReceiver
 from zkfence_receivers.words import Action, Mark, Mode, Stamp, Token, Verdict, admit, with_reply
 
@@ -24,7 +25,7 @@ CALLS = {action: action for action in ("claim", "adopt", "read", "write", "delet
 DIGEST = "ab" * 32
 
 
-@pytest.fixture(scope="module", params=["redis, function", "redis, script", "valkey, function"])
+@pytest.fixture(scope="module", params=["redis, function", *slow("redis, script", "valkey, function")])
 def connection(request: pytest.FixtureRequest) -> Iterator[tuple[redis.Redis, bool]]:
     kind, _, how = request.param.partition(", ")
     with serving(kind) as client:
@@ -262,6 +263,7 @@ def test_stored_reply_resembling_mark_is_not_parsed_as_mark(wire: Wire) -> None:
     assert wire.call(sender=sender("7"), number=f"2 {DIGEST}")[0] == b"stale-token"
 
 
+@pytest.mark.slow
 def test_fencing_works_after_sender_cache_overflows(wire: Wire) -> None:
     for token in range(1, 2203):
         assert wire.call("claim", sender=sender(str(token)), number="") == [b"admitted"]

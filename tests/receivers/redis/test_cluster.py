@@ -22,6 +22,8 @@ from zkfence_receivers.testing import LocalRedis, LocalRedisCluster, LocalRedisS
 from .tools.documented import WORKER, make_worker
 from .tools.slots import move
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalRedisCluster]:

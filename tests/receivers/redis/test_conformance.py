@@ -147,6 +147,7 @@ class TestRedis(ReceiverConformance):
             yield harness
 
 
+@pytest.mark.slow
 class TestOtherServers(Variant):
     required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
@@ -156,6 +157,7 @@ class TestOtherServers(Variant):
             yield harness
 
 
+@pytest.mark.slow
 class TestRedisForAsyncio(Variant):
     required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 

@@ -215,6 +215,7 @@ def test_unreachable_server_raises_store_failed(closed_address: str) -> None:
                 attempt()
 
 
+@pytest.mark.slow
 def test_interrupted_request_leaves_no_unread_response(server: LocalRedis, direct: redis.Redis) -> None:
     class Interrupt(BaseException):
         pass

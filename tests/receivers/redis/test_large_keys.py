@@ -113,6 +113,7 @@ def run(handle: RedisHandle, *commands: str, **options: int) -> list[Any]:
     return pipe.results
 
 
+@pytest.mark.slow
 def test_changes_are_rolled_back_without_copying_large_keys(client: redis.Redis, handle: RedisHandle) -> None:
     client.eval(FILL, 0, 600, FUTURE)
     before = client.eval(CONTENT, 0)

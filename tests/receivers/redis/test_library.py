@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
 from zkfence_receivers import Mode, OutcomeUnknown, ReceiverError, RedisReceiver, StoreFailed, Token, UnsafeStore
 from zkfence_receivers._redis._library import LIBRARY, REVISION
@@ -151,6 +152,7 @@ def test_scripts_handle_maxmemory_like_functions(server: LocalRedis, client: red
         assert handle.read() == b"new"
 
 
+@pytest.mark.slow
 def test_library_works_on_valkey() -> None:
     with LocalRedis(executable=valkey()) as server, server.client() as client:
         store = RedisReceiver(client)
@@ -159,7 +161,7 @@ def test_library_works_on_valkey() -> None:
         assert calls(client, "fcall") > 0
 
 
-@pytest.mark.parametrize("executable", ["redis", "valkey"])
+@pytest.mark.parametrize("executable", ["redis", *slow("valkey")])
 def test_replica_timeout_raises_outcome_unknown(executable: str) -> None:
     binary = valkey() if executable == "valkey" else None
     wait = "waitaof" if binary else "wait"
@@ -201,6 +203,7 @@ def test_replica_timeout_raises_outcome_unknown(executable: str) -> None:
         assert replica.get("zkfence:{r}:data") == b"three"
 
 
+@pytest.mark.slow
 def test_waits_for_replicas_without_append_only_file() -> None:
     """Managed Redis services often run with this configuration."""
     binary, without = valkey(), {"appendonly": "no", "repl-diskless-sync-delay": 0}

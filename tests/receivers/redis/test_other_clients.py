@@ -111,6 +111,7 @@ print(pipe.results)
 """
 
 
+@pytest.mark.slow
 def test_previous_release_works_with_current_library(server, client, tmp_path):
     client.set("text", "text")
     client.zadd("board", {str(number): number for number in range(500)})

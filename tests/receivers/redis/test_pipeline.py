@@ -317,6 +317,7 @@ class RandomCommands:
         )()
 
 
+@pytest.mark.slow
 def test_random_pipelines_match_multi_exec_or_change_nothing(
     backend: Backend, client: redis.Redis, handle: RedisHandle
 ) -> None:

@@ -86,6 +86,7 @@ ACTIONS: dict[str, Callable[[Bucket], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("action", ACTIONS)
 def test_applied_change_with_lost_response_is_not_repeated(moto: Bucket, wire: Wire, fault: str, action: str) -> None:
@@ -134,6 +135,7 @@ def test_lost_request_then_newer_write_raises_stale_token(moto: Bucket, wire: Wi
     assert len(moto.bodies()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("applied", [True, False])
 def test_outcome_is_unknown_if_pointer_history_overflows(
     moto: Bucket, wire: Wire, other: Bucket, applied: bool

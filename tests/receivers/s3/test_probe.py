@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from botocore.awsrequest import AWSPreparedRequest, AWSResponse
 
+from tests.tools.tiers import slow
 from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore, UnverifiedStore
 from zkfence_receivers.testing import LocalMoto, LocalS3
 
@@ -53,7 +54,7 @@ def assert_unsafe(store: S3Receiver, message: str) -> None:
     assert store.durability == "unverified"
 
 
-@pytest.mark.parametrize("server", ["zkfence_s3", "zkfence_moto"])
+@pytest.mark.parametrize("server", ["zkfence_moto", *slow("zkfence_s3")])
 def test_store_with_conditional_writes_is_verified(request: pytest.FixtureRequest, server: str) -> None:
     running: LocalS3 | LocalMoto = request.getfixturevalue(server)
     with closing(Bucket(running)) as bucket:
@@ -174,6 +175,7 @@ def set_rule(moto: Bucket) -> Iterator[Any]:
     moto.client.delete_bucket_lifecycle(Bucket=moto.name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "{}", "{}/.zkfence/", "{}/.zkfence/r/"])
 def test_lifecycle_rule_expiring_marks_is_rejected(moto: Bucket, set_rule: Any, prefix: str) -> None:
     set_rule(Filter={"Prefix": prefix.format(moto.prefix)})

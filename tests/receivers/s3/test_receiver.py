@@ -17,6 +17,7 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.tools.tiers import slow
 from tests.tools.waiting import TIMEOUT
 from zkfence_receivers import (
     InvalidName,
@@ -35,7 +36,7 @@ from zkfence_receivers.testing import LocalMoto, LocalS3
 from .tools.bucket import Bucket, stamp
 
 
-@pytest.fixture(params=["seaweedfs", "moto"])
+@pytest.fixture(params=["moto", *slow("seaweedfs")])
 def bucket(request: pytest.FixtureRequest) -> Iterator[Bucket]:
     server = request.getfixturevalue({"seaweedfs": "zkfence_s3", "moto": "zkfence_moto"}[request.param])
     with closing(Bucket(server, max_pool_connections=50)) as bucket:
@@ -98,6 +99,7 @@ def test_etag_changes_with_every_accepted_stamp(moto: Bucket) -> None:
     assert len(set(etags)) == len(etags)
 
 
+@pytest.mark.slow
 def test_tokens_are_compared_exactly(bucket: Bucket) -> None:
     for token in (2, 99, 100, 2**53, 2**53 + 1, 2**62, 2**63 - 2, 2**63 - 1):
         bucket.store.apply_stamped("r", b"%d" % token, stamp(token))
@@ -135,6 +137,7 @@ NAMES = [
 ]
 
 
+@pytest.mark.slow
 def test_names_map_to_distinct_resources(zkfence_s3: LocalS3) -> None:
     # SeaweedFS stores objects in directories, so it is stricter about names than moto.
     with closing(Bucket(zkfence_s3)) as bucket:
@@ -299,6 +302,7 @@ def test_reset_lowers_mark_and_is_logged(bucket: Bucket) -> None:
 # Concurrency and server crashes
 
 
+@pytest.mark.slow
 def test_highest_token_wins_among_concurrent_writers(moto: Bucket) -> None:
     # moto serves one request at a time, so on a busy machine the writers can exceed the default timeout.
     store = moto.receiver(durability="asserted", timeout=2 * TIMEOUT)
@@ -319,6 +323,7 @@ def test_highest_token_wins_among_concurrent_writers(moto: Bucket) -> None:
     assert len(moto.bodies()) == 1
 
 
+@pytest.mark.slow
 def test_highest_token_wins_among_concurrent_claims(zkfence_s3: LocalS3) -> None:
     with closing(Bucket(zkfence_s3)) as bucket, ThreadPoolExecutor(3) as pool:
 
@@ -332,6 +337,7 @@ def test_highest_token_wins_among_concurrent_claims(zkfence_s3: LocalS3) -> None
         assert mark.token == 9
 
 
+@pytest.mark.slow
 def test_marks_survive_server_kill() -> None:
     with LocalS3() as server, closing(Bucket(server)) as bucket:
         bucket.store.claim("r", stamp(10)).write(b"data")

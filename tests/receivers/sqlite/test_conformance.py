@@ -102,6 +102,7 @@ class TestSqlite(ReceiverConformance):
         return SqliteHarness(tmp_path / "store.db")
 
 
+@pytest.mark.slow
 class TestSqliteInThreads(Variant):
     required = HOOKS.keys() - AsyncHarness.lacks.keys()
 

@@ -87,6 +87,7 @@ def test_fork_between_requests_loses_no_writes(path: Path, start: Callable[[str]
         assert store.claim("r", Stamp(9, op=1)).read() == b"two"
 
 
+@pytest.mark.slow
 def test_fork_in_transaction_does_not_affect_database(
     path: Path, start: Callable[[str], subprocess.Popen[str]]
 ) -> None:
@@ -98,10 +99,12 @@ def test_fork_in_transaction_does_not_affect_database(
         assert direct.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
 
+@pytest.mark.slow
 def test_fork_while_threads_write(path: Path, start: Callable[[str], subprocess.Popen[str]]) -> None:
     assert json.loads(finish(start("fork-while-threads-write"))) == [True] * 6
 
 
+@pytest.mark.slow
 def test_fork_while_threads_read(path: Path, start: Callable[[str], subprocess.Popen[str]]) -> None:
     assert finish(start("fork-while-threads-read")).strip() == "forked"
 

@@ -14,6 +14,12 @@ from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalMariaDB
 
 
+def mysqlclient(**options: Any) -> Any:
+    import MySQLdb  # has to be compiled, so only the second tier installs it
+
+    return MySQLdb.connect(**options)
+
+
 class Bench:
     """A migrated database with an application table ``numbers``, which has a single column ``n``."""
 

@@ -5,8 +5,6 @@ import os
 import shutil
 import subprocess
 
-import MySQLdb
-import pymysql
 import pytest
 
 from zkfence_receivers._sql._protection import REJECTIONS
@@ -29,7 +27,7 @@ def error_number(reason):
 
 @contextlib.contextmanager
 def rejected(reason="not-fenced"):
-    with pytest.raises((pymysql.OperationalError, MySQLdb.OperationalError)) as caught:
+    with pytest.raises(Exception, check=lambda error: type(error).__name__ == "OperationalError") as caught:
         yield caught
     number, message = caught.value.args
     assert (number, message.endswith(REJECTIONS[reason].text)) == (error_number(reason), True), message

@@ -203,7 +203,13 @@ def name_of(setup):
     return "-".join(each.__name__ for each in setup)
 
 
+def in_tiers(setups):
+    """The first tier has each ORM on one database, and does not install mysqlclient."""
+    first = [(Postgres, SyncSession), (Postgres, Asyncio), (Postgres, Django), (MariaDB, Core)]
+    return [pytest.param(each, marks=[] if each in first else [pytest.mark.slow]) for each in setups]
+
+
 def only(*orms, on=None):
     """Limit a test to the given ORMs and, with ``on``, to one database."""
     chosen = [each for each in SETUPS if (not orms or each[1] in orms) and on in (None, each[0])]
-    return pytest.mark.parametrize("setup", chosen, ids=name_of, indirect=True)
+    return pytest.mark.parametrize("setup", in_tiers(chosen), ids=name_of, indirect=True)
