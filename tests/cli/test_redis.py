@@ -100,6 +100,7 @@ def test_retire_rejects_server_with_eviction_policy(client: redis.Redis, url: st
     assert "maxmemory-policy is 'allkeys-lru'" in refused.stderr
 
 
+@pytest.mark.slow
 def test_commands_work_on_cluster() -> None:
     with LocalRedis(config={"cluster-enabled": "yes"}) as server, server.client() as node:
         node.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)

@@ -53,6 +53,7 @@ def test_session_survives_reconnect_when_some_servers_are_unresponsive(
     assert client.client_id == session
 
 
+@pytest.mark.slow
 def test_hung_server_does_not_consume_connect_timeout(
     zkfence_ensemble: LocalEnsemble,
     connect: Callable[..., zkfence.Client],

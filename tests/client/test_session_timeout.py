@@ -21,7 +21,7 @@ Connect = Callable[..., zkfence.Client]
 
 @pytest.fixture
 def plain_kazoo(zkfence_ensemble: LocalEnsemble) -> Iterator[KazooClient]:
-    client = KazooClient(zkfence_ensemble.hosts, timeout=7.0)
+    client = KazooClient(zkfence_ensemble.hosts, timeout=17.0)
     yield client
     client.stop()
     client.close()
@@ -32,7 +32,9 @@ def timeout_warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [message for message in caplog.messages if "a session timeout" in message]
 
 
-@pytest.mark.parametrize(("requested", "negotiated"), [(0.05, 0.4), (7.3, 7.3), (1000.0, 60.0)])
+@pytest.mark.parametrize(
+    ("requested", "negotiated"), [pytest.param(0.05, 0.4, marks=pytest.mark.slow), (17.3, 17.3), (1000.0, 60.0)]
+)
 def test_negotiated_timeout_comes_from_server(
     connect: Connect, requested: float, negotiated: float, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -81,13 +83,13 @@ def test_renegotiation_updates_timeout_and_warns_once_per_value(
 def test_plain_kazoo_client_has_no_timeout_before_start(plain_kazoo: KazooClient) -> None:
     assert negotiated_timeout_of(plain_kazoo) is None
     plain_kazoo.start()
-    assert negotiated_timeout_of(plain_kazoo) == 7.0
+    assert negotiated_timeout_of(plain_kazoo) == 17.0
 
 
 def test_timeout_is_read_from_connected_plain_kazoo_client(plain_kazoo: KazooClient) -> None:
     plain_kazoo.start()
     plain_kazoo.exists("/")
-    assert negotiated_timeout_of(plain_kazoo) == 7.0
+    assert negotiated_timeout_of(plain_kazoo) == 17.0
 
 
 def test_timeout_is_read_when_connection_thread_is_between_calls(
@@ -106,7 +108,7 @@ def test_timeout_is_read_when_connection_thread_is_between_calls(
     plain_kazoo.start()
     plain_kazoo.exists("/")
     monkeypatch.setattr(sys, "_current_frames", preempted_in_loop)
-    assert negotiated_timeout_of(plain_kazoo) == 7.0
+    assert negotiated_timeout_of(plain_kazoo) == 17.0
 
 
 def test_plain_kazoo_timeout_is_known_after_next_reconnect(
@@ -118,4 +120,4 @@ def test_plain_kazoo_timeout_is_known_after_next_reconnect(
     plain_kazoo.start()
     assert negotiated_timeout_of(plain_kazoo) is None
     plain_kazoo._call(_CONNECTION_DROP, None)
-    eventually(lambda: negotiated_timeout_of(plain_kazoo) == 7.0, "it was connected again")
+    eventually(lambda: negotiated_timeout_of(plain_kazoo) == 17.0, "it was connected again")

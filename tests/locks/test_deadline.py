@@ -299,6 +299,7 @@ def test_release_after_deadline_deletes_only_own_node(
         assert nodes.contenders("a") == [next_grant.path]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_reacquire_after_deadline_does_not_deadlock(
     zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, reentrant: bool
@@ -603,6 +604,7 @@ while len(lock.contenders()) < 2: pass
 # --- choice of session timeout ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("maker", ["kazoo", "connect"])
 def test_deadline_uses_negotiated_timeout(
     server: LocalEnsemble, zkfence_namespace: str, maker: str, monkeypatch: pytest.MonkeyPatch
@@ -620,6 +622,7 @@ def test_deadline_uses_negotiated_timeout(
             assert _lease.now() < spy.last_request + MAX_TIMEOUT + watch.stall_time
 
 
+@pytest.mark.slow
 def test_deadline_is_unverified_without_negotiated_timeout(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -148,6 +148,7 @@ def test_term_ends_near_deadline_and_does_not_resume(lock: FencedLock, monkeypat
         break
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("signum", "session_timeout", "status"), [(signal.SIGKILL, 4, -signal.SIGKILL), (signal.SIGTERM, 60, 143)]
 )

@@ -129,6 +129,7 @@ def test_waiter_watches_own_node_and_two_predecessors(lock, other, other_zk, nod
         acquirer.release()
 
 
+@pytest.mark.slow
 def test_session_is_confirmed_by_write_after_long_wait(
     lock: FencedLock, other: FencedLock, nodes: Nodes, faults: Faults, in_background: RunInBackground,
     monkeypatch: pytest.MonkeyPatch,

@@ -144,6 +144,7 @@ def test_redis_reads_password_file_and_disconnects_on_close(secret_file: Path, m
         eventually(lambda: all(each["user"] != "app" for each in admin.client_list()), "the clients are closed")
 
 
+@pytest.mark.slow
 def test_sentinel_url_follows_failover(closed_address: str) -> None:
     with LocalRedisSentinel() as servers:
         url = f"redis://{closed_address},127.0.0.1:{servers.port}/1?replicas=1&replicas_timeout=30s&socket_timeout=1m&sentinel="

@@ -106,6 +106,7 @@ def test_cancelled_pipeline_can_be_resent(server: LocalRedis) -> None:
     with_store(server, test)
 
 
+@pytest.mark.slow
 def test_cluster_keys_must_share_mark_slot() -> None:
     async def test(cluster: LocalRedisCluster) -> None:
         node = cluster.nodes[0]

@@ -352,6 +352,7 @@ def test_cluster_works_with_older_redis_py(
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
 def test_requests_follow_sentinel_failover(sentinel_setup: LocalRedisSentinel) -> None:
     async def run() -> None:

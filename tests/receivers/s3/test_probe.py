@@ -122,6 +122,7 @@ def test_unsupported_checksum_error_suggests_client_config(moto: Bucket) -> None
         moto.receiver().check()
 
 
+@pytest.mark.slow
 def test_rate_limited_store_is_verified_and_usable(moto: Bucket) -> None:
     written, lock = dict[str, float](), threading.Lock()
 
