@@ -5,8 +5,8 @@
 .PHONY: help setup test-setup full-setup demo test test-all test-current test-fallback test-lowest lint long simulate exhaust mutants mutation-test campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
-# Most tests spend their time waiting for servers. Each file runs in one process, and each process has separate servers.
-# Files run in name order, because the last ones are short.
+# Four processes keep two cores busy while tests wait for servers. Each has separate servers.
+# A file runs in one process. Files run in name order, because the last ones are short.
 PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 SHARED_CLASSES := JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"'
 SEEDS ?= 20000
@@ -15,10 +15,15 @@ TESTS ?= tests/receivers
 # The tests that use ZooKeeper, Redis, Valkey, PostgreSQL or MySQL. Galera needs MariaDB.
 CURRENT_TESTS := tests/current/check_versions.py tests/client tests/locks tests/locks_async tests/session \
 	$(addprefix tests/cli/test_,check.py locks.py redis.py repair.py store_health.py stores.py) \
-	$(addprefix tests/compat/test_,mixed_workers.py stores.py wire.py zookeeper.py) \
+	$(addprefix tests/compat/test_,mixed_workers.py stores.py zookeeper.py) \
+	tests/compat/test_wire.py::test_redis_function_responses_are_unchanged \
 	$(addprefix tests/receivers/,mysql orm outbox postgres redis test_renewed_secrets.py test_sql_timeouts.py test_urls.py) \
 	$(addprefix tests/testing/test_,ensemble.py mariadb.py postgres.py redis.py) tests/deployment \
-	--ignore tests/receivers/mysql/test_galera.py -k 'not sqlite'
+	$(addprefix --ignore tests/client/test_,frames.py ping_timer.py result.py wakeup_socketpair.py) \
+	$(addprefix --ignore tests/session/test_,background_tasks.py driver.py lease.py) \
+	--ignore tests/receivers/mysql/test_galera.py -k 'not (sqlite or [files or [s3 or [google or [etags or [objects)'
+# For the targets that otherwise use Debian's servers: Debian 12 has no Valkey.
+WITH_VALKEY := eval "$$(scripts/current-servers.sh | grep VALKEY)" &&
 # Accept PYTHON from the command line only, because other tools set it in the environment.
 export PYTHON :=
 # Always cache bytecode, because the tests start hundreds of processes that import the same modules.
@@ -89,7 +94,7 @@ lint: test-setup ## Run ruff, mypy and the import contracts
 	$(BIN)/lint-imports --no-logo
 
 long: full-setup ## Run the tests marked long
-	$(BIN)/python -m pytest -m long $(ARGS)
+	$(WITH_VALKEY) $(BIN)/python -m pytest -m long $(ARGS)
 
 campaign: full-setup ## Run workers on real servers under fault injection for MINUTES=10, then verify the history
 	@$(BIN)/python -m campaign --minutes $(MINUTES) $(ARGS)
@@ -101,7 +106,7 @@ bounds: full-setup ## Measure failover and lock-loss notification times (1 minut
 	@$(BIN)/python -m campaign.bounds $(ARGS)
 
 kill-stores: full-setup ## Kill every store ZKFENCE_KILLS=50 times under load and check durability (10 minutes)
-	$(BIN)/python -m pytest --numprocesses 2 --dist load -m long tests/kill_stores $(ARGS)
+	$(WITH_VALKEY) $(BIN)/python -m pytest --numprocesses 2 --dist load -m long tests/kill_stores $(ARGS)
 
 simulate: test-setup ## Simulate the lock protocol and the admission rule with SEEDS=20000 random fault schedules
 	@$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)

@@ -2,7 +2,7 @@
 # Runs a command with a Docker engine available. If none is running, installs Debian's packages and starts one for the
 # duration of the command, which requires root. If that fails, prints a warning and runs the command anyway.
 #
-#     docker/with-engine.sh make test
+#     docker/with-engine.sh make test-all
 set -eu
 
 info() {

@@ -29,7 +29,7 @@ def engine_error() -> str:
 def pytest_runtest_setup() -> None:
     if error := engine_error():
         pytest.skip(
-            "container tests need a Docker engine; as root, `docker/with-engine.sh make test` starts a temporary one "
+            "container tests need a Docker engine; as root, `docker/with-engine.sh make test-all` starts one "
             f"({error.strip()})"
         )
 

@@ -102,7 +102,7 @@ PASSED: Final[Mapping[str, list[str]]] = {
     "GoodFileBacked": [PROCESSES, KILLED],
 }
 
-# `make test` checks only these defective receivers. `make long` checks all of them.
+# `make test-all` checks only these defective receivers. `make long` checks all of them.
 SAMPLE: Final = ("ForgetsOnRestart", "DoesNotClaim", "ReappliesDuplicates", "ComparesAsFloats")
 
 Outcomes = Mapping[str, Mapping[str, bool]]
