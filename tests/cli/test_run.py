@@ -500,6 +500,19 @@ def test_exit_status_is_nonzero_if_background_process_is_interrupted(status, sta
     assert run.wait()[0] == status
 
 
+@pytest.mark.slow
+def test_lock_loss_is_reported_if_background_process_exits_first(start, lock):
+    writer = "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; exec sh -c 'echo $$; exec sleep 1000') &"
+    run = start("--session-timeout", "4", command=("sh", "-c", writer))
+    background, supervisor = int(run.line()), run.supervisor()
+    freeze(supervisor)
+    with lock.acquire(timeout=TIMEOUT):
+        os.kill(background, signal.SIGKILL)  # like a writer that the store has rejected
+        eventually(lambda: has_exited(background), "the background process has exited")
+        thaw(supervisor)
+        assert run.wait()[0] == 123
+
+
 SIGTERM_RIGHT_AFTER_EXIT = """
 import os, signal, time
 from zkfence.cli._run import _supervisor

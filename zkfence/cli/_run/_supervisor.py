@@ -204,16 +204,15 @@ class Supervisor:
             return not shutdown_handled and self._launcher.shutdown.is_requested()
 
         self._hold_until(held, time.monotonic() + _BACKGROUND_GRACE, lambda: is_interrupted() or not running_names())
-        if not (names := running_names()):
-            return status
-        _log.warning(
-            "terminating %s, which outlived the command: any output may be incomplete. Make the command wait for its "
-            "background processes or stop them",
-            ", ".join(names),
-        )
-        if _time_left(held) <= 0:
+        if names := running_names():
+            _log.warning(
+                "terminating %s, which outlived the command: any output may be incomplete. Make the command wait for "
+                "its background processes or stop them",
+                ", ".join(names),
+            )
+        if _time_left(held) <= 0:  # also if all have exited, which they may have done because the store rejected them
             return None
-        return 128 + signal.SIGTERM if is_interrupted() else status
+        return 128 + signal.SIGTERM if names and is_interrupted() else status
 
     def _hold_until(self, held: AcquiredLock, end: float, done: Callable[[], bool]) -> None:
         """Keep the lock after the command has exited."""
