@@ -231,7 +231,7 @@ def test_ambiguous_or_empty_secret_is_rejected(secret_file: Path, monkeypatch: p
 
 
 def test_duration_parsing() -> None:
-    given = [30, "30", "30s", "1.5m", "1h30m", "250ms", "7d", timedelta(minutes=5)]
+    given = [30, "30", " 30s\n", "1.5m", "1h30m", "250ms", "7d", timedelta(minutes=5)]
     assert [seconds(each, "wait") for each in given] == [30, 30, 30, 90, 5400, 0.25, 604800, 300]
     for wrong in ("", "s", "1h30", "5M", "-1s", -1, math.nan):
         with pytest.raises(ValueError, match="wait must be"):

@@ -21,7 +21,7 @@ def seconds(value: object, what: str) -> float:
     """
     if isinstance(value, timedelta):
         result = value.total_seconds()
-    elif isinstance(value, str) and value and (match := _WITH_UNITS.fullmatch(value)):
+    elif isinstance(value, str) and value.strip() and (match := _WITH_UNITS.fullmatch(value.strip())):
         result = sum(float(number or 0) * unit for number, unit in zip(match.groups(), _UNITS.values(), strict=True))
     elif isinstance(value, (float, int, str, Real)):
         try:
