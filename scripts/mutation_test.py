@@ -43,6 +43,7 @@ _SWAPS: Final[dict[type[ast.AST], type[ast.cmpop]]] = {
     ast.Eq: ast.NotEq,
     ast.NotEq: ast.Eq,
 }
+_FAILED: Final = re.compile(r"^(?:FAILED|ERROR) (.*?)(?: - .*)?$", re.MULTILINE)
 _TEST_TIMEOUT: Final = 90  # seconds; a test that hangs has detected the mutant
 
 # Installed in the copy. Child processes inherit the name of the current test from the environment.
@@ -142,8 +143,11 @@ def find_covering_tests(mutants: list[Mutant], tree: Path) -> list[list[str]]:
     for number, mutant in enumerate(mutants):
         rewrite(tree / mutant.path, mutant.probe, f"(__import__('_probe').hit({number}) or (…))")
         (tree / f"hits-{number}").touch()
-    print(run_pytest(tree, "--numprocesses=3", "--dist=loadfile").stdout.splitlines()[-1], flush=True)
-    return [sorted(set((tree / f"hits-{number}").read_text().splitlines())) for number in range(len(mutants))]
+    output = run_pytest(tree, "--numprocesses=4", "--dist=loadfile").stdout
+    failed = set(_FAILED.findall(output))  # these would seem to detect every mutant
+    print(output.splitlines()[-1], *(f"ignoring {test}, which fails without a mutant" for test in failed), sep="\n")
+    hits = [(tree / f"hits-{number}").read_text().splitlines() for number in range(len(mutants))]
+    return [sorted(set(tests) - failed) for tests in hits]
 
 
 def first_failure(mutant: Mutant, tests: list[str], tree: Path) -> str | None:
@@ -156,7 +160,7 @@ def first_failure(mutant: Mutant, tests: list[str], tree: Path) -> str | None:
     shutil.rmtree(tree)
     if ran.returncode == 0:
         return None
-    if failed := re.search(r"^(?:FAILED|ERROR) (.*?)(?: - .*)?$", ran.stdout, re.MULTILINE):
+    if failed := _FAILED.search(ran.stdout):
         return failed[1]
     sys.exit(f"{mutant}: pytest exited with status {ran.returncode}, but no test failed\n{ran.stdout}{ran.stderr}")
 
