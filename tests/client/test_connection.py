@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import logging
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -84,11 +85,12 @@ def test_mixed_requests_from_many_threads(zk: zkfence.Client, zkfence_namespace:
     assert not errors
 
 
-@pytest.mark.slow
 def test_request_wakes_idle_connection_thread(zk: zkfence.Client) -> None:
-    for _ in range(10):
-        time.sleep(0.03)
+    wakeup = zk._connection._write_sock
+    for _ in range(3):
+        eventually(lambda: wakeup.sleeps, "the thread sleeps")
         assert zk.exists_async("/").get(timeout=60) is not None
+    eventually(lambda: not select.select([wakeup], [], [], 0)[0], "no unread wakeup makes the thread spin")
 
 
 def in_thread(function: Callable[[], object]) -> None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 from kazoo.client import KazooClient
@@ -121,6 +122,20 @@ def test_reconnects_to_restored_server_requiring_authentication(monkeypatch, tmp
         eventually(lambda: client.connected and client.client_id != session, "a new session")
         lock.acquire(timeout=60).release()
         client.stop()
+
+
+def test_interrupted_check_for_rollback_does_not_lower_last_zxid():
+    """With a restored server's zxid, the next attempt would resume the restored session instead of closing it."""
+    connection = MagicMock()
+    client = connection.client = zkfence.Client("127.0.0.1:9")
+    client.last_zxid = 100
+    connection._authenticate_with_sasl.side_effect = lambda *_: setattr(client, "last_zxid", 7)  # as kazoo does
+    connection._invoke.side_effect = [(SimpleNamespace(time_out=30_000), None), ConnectionDropped()]
+
+    with pytest.raises(ConnectionDropped):
+        _outage.abandon_session(connection, "zk1", ("127.0.0.1", 9))
+
+    assert client.last_zxid == 100
 
 
 def test_reconnect_rereads_secret_file(zkfence_ensemble, zkfence_namespace, monkeypatch, tmp_path):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Callable, Iterator
-from types import FrameType
+from types import FrameType, SimpleNamespace
 
 import pytest
 from kazoo.client import KazooClient
@@ -13,6 +13,7 @@ from kazoo.protocol.connection import _CONNECTION_DROP
 
 import zkfence
 from tests.tools.waiting import eventually
+from zkfence._client import _session_timeout
 from zkfence._client._session_timeout import negotiated_timeout_of
 from zkfence.testing import LocalEnsemble
 
@@ -98,7 +99,6 @@ def test_timeout_is_read_when_connection_thread_is_between_calls(
     current_frames = sys._current_frames
 
     def preempted_in_loop() -> dict[int, FrameType]:
-        monkeypatch.undo()
         thread = plain_kazoo._connection._connection_routine.ident
         frame = current_frames()[thread]
         while frame.f_code.co_name != "_connect_attempt":
@@ -108,6 +108,7 @@ def test_timeout_is_read_when_connection_thread_is_between_calls(
     plain_kazoo.start()
     plain_kazoo.exists("/")
     monkeypatch.setattr(sys, "_current_frames", preempted_in_loop)
+    monkeypatch.setattr(_session_timeout, "time", SimpleNamespace(sleep=lambda _: monkeypatch.undo()))  # lets it run
     assert negotiated_timeout_of(plain_kazoo) == 17.0
 
 

@@ -436,9 +436,8 @@ def test_heartbeat_stops_when_idle_and_restarts(
         assert grant.token < again.token
 
 
-@pytest.mark.slow
 def test_idle_heartbeat_resumes_with_next_grant(connect, zkfence_namespace, monkeypatch):
-    client = connect(session_timeout=6.0)
+    client = connect(session_timeout=10.0)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     lock.acquire().release()
     eventually(lambda: lock._session._heartbeat._is_idle, "the heartbeat is idle")

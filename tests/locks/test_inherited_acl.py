@@ -42,6 +42,17 @@ def test_all_created_nodes_inherit_acl(login, zkfence_namespace, monkeypatch):
         assert asyncio.run(inspect()) == {(ADMIN, RED)}
 
 
+def test_downgrade_works_if_inherited_acl_denies_writes(login, zkfence_namespace):
+    admin = login("admin")
+    no_writes = make_digest_acl("red", "pw", read=True, create=True, delete=True, admin=True)
+    admin.create(zkfence_namespace, acl=[ADMIN, no_writes])
+    FencedLock(admin, "a", namespace=zkfence_namespace).acquire().release()
+    lock = FencedLock(login("red"), "a", namespace=zkfence_namespace)
+    for _ in range(2):  # the first acquisition reads the ACL
+        with lock.acquire().downgrade() as reader:
+            reader.check()
+
+
 def test_repair_inherits_acl(login, zkfence_namespace, in_background):
     zk = login("admin")
     zk.create(zkfence_namespace, acl=[ADMIN, RED])

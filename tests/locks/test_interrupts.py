@@ -51,6 +51,12 @@ def test_interrupted_release_still_deletes_node(
     eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
+def test_interrupt_at_end_of_grant_block_still_releases(lock, nodes, monkeypatch):
+    with pytest.raises(KeyboardInterrupt), lock.acquire():
+        monkeypatch.setattr(zkfence.Grant, "_loss", raise_once(zkfence.Grant._loss, KeyboardInterrupt()))
+    eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
+
+
 @pytest.mark.parametrize("step", ["zkfence._locks._lock.current_owner", "zkfence.Grant._loss", "zkfence.Grant.release"])
 def test_interrupt_at_end_of_with_block_still_releases(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str

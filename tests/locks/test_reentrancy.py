@@ -36,6 +36,13 @@ def reentrant(zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
     return FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=True)
 
 
+def test_released_inner_grant_has_no_time_remaining(reentrant):
+    with reentrant as outer:
+        inner = reentrant.acquire()
+        inner.release()
+        assert inner.remaining() == 0 < outer.remaining()
+
+
 # --- non-reentrant locks ---
 
 

@@ -51,7 +51,6 @@ def test_throttled_requests_are_retried(
         eventually(lambda: nodes.contenders("a") == nodes.contenders("s") == [], "all nodes are deleted")
 
 
-@pytest.mark.slow
 def test_throttled_heartbeats_do_not_flood_server(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     granted = threading.Event()  # after a stall, the acquisition needs a transaction to confirm its lease
 
@@ -61,7 +60,7 @@ def test_throttled_heartbeats_do_not_flood_server(zkfence_ensemble: LocalEnsembl
 
     with (
         Proxy(zkfence_ensemble.nodes[0].address, NoTransactions) as proxy,
-        zkfence.connect(proxy.address, session_timeout=1.0) as client,
+        zkfence.connect(proxy.address, session_timeout=10.0) as client,
     ):
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60)
         granted.set()

@@ -314,6 +314,17 @@ def test_closing_loop_with_requests_in_flight_is_harmless(
     gc.collect()
 
 
+async def test_interrupt_at_end_of_grant_block_still_releases(lock, nodes, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Grant, "_loss", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        async with await lock.acquire():
+            pass
+    await nodes.wait_for(0)
+
+
 async def test_cancellation_is_not_reported_as_timeout(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     async with lock:
         task = asyncio.create_task(other.acquire(timeout=60))

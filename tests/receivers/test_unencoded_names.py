@@ -36,6 +36,17 @@ def test_existing_file_with_unencoded_name_is_reported(tmp_path: Path, name: str
         assert store.claim(name, stamp(8)).read() == b"new"
 
 
+def test_unencoded_name_is_ignored_once_resource_has_mark_or_data(tmp_path):
+    with FileReceiver(tmp_path) as store:
+        store.claim("claimed 1", stamp(7))
+        (tmp_path / "renamed%201").write_bytes(b"data")
+        for name in ("claimed 1", "renamed 1"):
+            (tmp_path / name).write_bytes(b"unrelated")
+
+        assert store.claim("claimed 1", stamp(8)).read() is None
+        assert store.adopt("renamed 1", stamp(8)).read() == b"data"
+
+
 def test_resource_name_does_not_collide_with_its_encoded_form(tmp_path: Path) -> None:
     with FileReceiver(tmp_path) as store:
         store.claim("é" * 127, stamp(7)).write(b"a long name, which ends in a hash")

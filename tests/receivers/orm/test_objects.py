@@ -9,8 +9,8 @@ from decimal import Decimal
 import pytest
 from django.db.models import F
 from sqlalchemy import select
-from sqlalchemy.orm import aliased, contains_eager, selectinload
-from sqlalchemy.orm.attributes import flag_modified
+from sqlalchemy.orm import aliased, contains_eager, selectinload, with_loader_criteria
+from sqlalchemy.orm.attributes import flag_modified, set_committed_value
 
 from zkfence import LockLost
 from zkfence_receivers import ReceiverError, StaleToken
@@ -179,15 +179,21 @@ def test_inserted_objects_are_checked_for_conflicts(db, preloaded):
 
 
 @only(SyncSession)
-@pytest.mark.parametrize("how", ["and_", "contains_eager"])
+@pytest.mark.parametrize("how", ["and_", "contains_eager", "expired"])
 def test_filtered_collection_keeps_its_filter(db, open_orm, how):
     db.sql("INSERT INTO things (id, value, parent_id) VALUES (2, 2, 1), (3, 3, 1)")
     orm, part, query = open_orm(expire_on_commit=False), aliased(Thing), select(Thing).filter_by(id=1)
-    if how == "and_":
+    if how == "expired":
+        query = query.options(with_loader_criteria(Thing, Thing.value <= 2))
+    elif how == "and_":
         query = query.options(selectinload(Thing.parts.and_(Thing.value == 2)))
     else:
         query = query.join(part, Thing.parts).where(part.value == 2).options(contains_eager(Thing.parts.of_type(part)))
     thing = orm.session.scalars(query).unique().one()
+    if how == "expired":
+        orm.session.expire(thing)
+        set_committed_value(thing, "id", 1)  # so that only the collection is loaded again
+        assert len(thing.parts) == 1
     orm.end("commit")
     with pytest.warns(RuntimeWarning, match="filter"), orm.block(orm.claim()):
         thing.parts.clear()
@@ -236,6 +242,17 @@ def test_non_conflicting_django_saves_are_committed(db, orm):
     db.take_over(token=12)
     with conflict(), orm.block(orm.claim(13)):
         thing.save()
+
+
+@only(Django)
+def test_bulk_created_django_instance_is_compared_with_inserted_values(db, orm):
+    thing = orm.objects.model(id=2, value=0)
+    thing.value = 2
+    orm.objects.bulk_create([thing])
+    with orm.block(orm.claim()):
+        thing.value += 1
+        thing.save()
+    assert db.things == {1: 0, 2: 3}
 
 
 @only(Django, on=Postgres)
