@@ -66,7 +66,7 @@ def test_throttled_heartbeats_do_not_flood_server(zkfence_ensemble: LocalEnsembl
         granted.set()
         before = proxy.requests[MULTI]
         assert grant.lost.wait(60), "no heartbeat renews the lease"
-        assert proxy.requests[MULTI] - before <= 30
+        assert proxy.requests[MULTI] - before <= 150, "about 60 with backoff, and over 1,000 without"
 
 
 @pytest.mark.slow
