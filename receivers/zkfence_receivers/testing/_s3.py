@@ -126,8 +126,8 @@ class LocalS3(LocalObjectStore):
         # SeaweedFS creates these sockets at fixed paths, so list them for cleanup.
         sockets = [f"/tmp/seaweedfs-{part}-grpc-{grpc}.sock\n" for part, (_, grpc) in parts.items()]  # noqa: S108
         (self.folder / "litter").write_text("".join(sockets))
-        # Unknown options in this file are ignored, so it also suits releases that lack these servers.
-        (self.folder / "options").write_text("s3.port.iceberg=0\ns3.port.lance=0\n")
+        # Some releases lack these options. In a file, unlike on the command line, unknown ones are ignored.
+        (self.folder / "options").write_text("s3.iam=false\ns3.port.iceberg=0\ns3.port.lance=0\n")
         return [
             # With these variables set, SeaweedFS would require them as credentials.
             *("/usr/bin/env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY"),
