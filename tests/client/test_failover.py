@@ -76,6 +76,9 @@ def test_read_only_client_switches_to_writable_server(
             reader.create("/x")
         for node in others:
             node.resume()
+        # Until the first write, a follower's zxid is 0, so it rejects a client that has seen any other.
+        with zkfence.connect(",".join(node.address for node in others), connect_timeout=60) as writer:
+            writer.retry(writer.ensure_path, "/written")
 
         def can_write() -> bool:
             assert reader.retry(reader.exists, "/zookeeper") is not None  # keeps the connection busy during the search
