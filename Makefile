@@ -147,7 +147,7 @@ wheel: setup ## Build the wheel in dist/
 	rm -rf dist
 	$(BIN)/hatchling build -t wheel
 
-wheel-check: test-setup ## Install from the wheel and from a git URL, and run the first example of the README
+wheel-check: full-setup ## Install from the wheel and from a git URL, and run the first example of the README
 	$(BIN)/python -m pytest tests/packaging $(ARGS)
 
 constraints: build/uv/bin/uv ## Regenerate constraints.txt; ARGS=--upgrade updates the versions (needs the network)

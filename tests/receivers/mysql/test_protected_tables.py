@@ -368,6 +368,7 @@ def test_stored_function_cannot_suppress_rejection(bench, store):
     assert orders(bench) == UNCHANGED
 
 
+@pytest.mark.slow
 def test_dump_restores_rows_marks_and_protection(bench, store):
     with store.transaction("order-1", Grant(8)) as connection:
         run(connection, UPDATE)

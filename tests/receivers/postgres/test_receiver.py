@@ -381,6 +381,7 @@ def count_prepared(bench: Bench, database: Any, resource: str) -> int:
         return int(count)
 
 
+@pytest.mark.slow
 def test_statements_are_prepared_only_without_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
     with ConnectionPool(bench.server.dsn, min_size=1) as direct, ConnectionPool(pooler.dsn, min_size=1) as pooled:
         assert count_prepared(bench, direct, "a") > 0
@@ -427,6 +428,7 @@ def test_forked_child_opens_new_connections(bench: Bench, receiver: str) -> None
     assert first == parent != child
 
 
+@pytest.mark.slow
 def test_newer_claim_waits_for_transaction_through_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
     handle = bench.open(pooler.dsn).claim("r", Grant(7))
     newer = bench.open(pooler.dsn)
