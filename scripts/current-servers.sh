@@ -11,8 +11,8 @@ redis=8.8.0
 valkey=9.1.0
 postgres=18.6
 mysql=9.6.0
-zookeeper=3.9.3
-zookeeper_suite=trixie # Debian 13
+zookeeper=3.9.6 # a minimum, because Debian unstable keeps only its latest version
+zookeeper_suite=sid
 
 # Install outside the checkout: PostgreSQL and MySQL run as a non-root user, who may have no access to root's home.
 servers=${ZKFENCE_CURRENT_SERVERS:-/var/tmp/zkfence-servers-$(id -u)}
@@ -61,7 +61,7 @@ from_debian() {
     require apt-get 'It takes ZooKeeper from Debian, so run it on Debian 12 or later'
     # shellcheck disable=SC2016  # apt expands this
     mirror=$(apt-get indextargets --no-release-info --format '$(RELEASE) $(REPO_URI)' |
-        awk '$1 ~ /^(bookworm|trixie|forky|sid|stable|testing)$/ { print $2; exit }')
+        awk '$1 ~ /^(bookworm|trixie|forky|sid|stable|testing|unstable)$/ { print $2; exit }')
     [ -n "$mirror" ] || die "apt's sources have no Debian mirror; run this on Debian 12 or later"
     mkdir -p "$target/apt/lists/partial" && cd "$target/apt" || return
     echo "deb [signed-by=$keyring] $mirror $zookeeper_suite main" >sources.list
@@ -75,10 +75,9 @@ Acquire::Languages "none";
 #clear APT::Update;
 END
     apt-get -c apt.conf update --error-on=any || return
-    # Debian's revision is not pinned, because a mirror has only the latest one.
-    packages=$(apt-get -c apt.conf install --simulate --no-install-recommends "libzookeeper-java=$zookeeper-*" |
+    packages=$(apt-get -c apt.conf satisfy --simulate --no-install-recommends "libzookeeper-java (>= $zookeeper)" |
         awk '$1 == "Inst" && $2 ~ /^lib.*-java$/ { print $2 }')
-    [ -n "$packages" ] || die "Debian $zookeeper_suite no longer has ZooKeeper $zookeeper; update the version in $0"
+    [ -n "$packages" ] || die "Debian $zookeeper_suite has no installable ZooKeeper $zookeeper or later"
     # shellcheck disable=SC2086  # word splitting is intended
     apt-get -c apt.conf download $packages || return
     for package in *.deb; do

@@ -11,15 +11,20 @@ from zkfence.testing._installation import find_installation
 
 def documented(server):
     page = (ROOT / "docs" / "deploy.md").read_text()
-    [version] = re.findall(rf"^\| {server} \|.*\| ([\d.]+) \|$", page, re.MULTILINE)
+    [version] = re.findall(rf"^\| {server} \|.*\| ([\d.]+)(?: or later)? \|$", page, re.MULTILINE)
     return version
 
 
-def test_zookeeper_version_matches_docs(zkfence_ensemble):
+def numbers(version):
+    return [int(part) for part in version.split(".")]
+
+
+def test_zookeeper_is_at_least_documented_version(zkfence_ensemble):
     host, port = zkfence_ensemble.hosts.split(":")
     with socket.create_connection((host, int(port))) as connection, connection.makefile() as response:
         connection.sendall(b"srvr")
-        assert response.readline().startswith(f"Zookeeper version: {documented('ZooKeeper')}-")
+        [version] = re.findall(r"^Zookeeper version: ([\d.]+)-", response.readline())
+    assert numbers(version) >= numbers(documented("ZooKeeper"))
     assert "jetty" in find_installation().classpath, "the tests of online restore would be skipped"
 
 
