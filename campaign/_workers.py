@@ -15,6 +15,8 @@ from tests.compat.tools.baselines import sources_of
 from zkfence_receivers.testing._process import ServerProcess, Workspace
 
 ROOT: Final = Path(__file__).parents[1]
+# The programs that get an extra worker of each release. 0.2.0 has no temporary locks or floors, and 0.3.0 uses both.
+_EARLIER_RELEASES: Final = {"0.2.0": ("orders",), "0.3.0": ("orders", "carts")}
 
 
 def packages_of(checkout: Path) -> list[Path]:
@@ -33,19 +35,19 @@ def link_library(checkout: Path, directory: Path) -> Path:
 
 
 def previous_workers(programs: Sequence[str], directory: Path) -> dict[str, Path]:
-    """Return the library path of each extra worker that runs zkfence 0.2.0.
-
-    That version has no temporary locks or floors.
-    """
-    if "orders" not in programs:
-        return {}
-    directory.mkdir()
-    try:
-        sources = sources_of("0.2.0", directory / "sources")
-    except (pytest.skip.Exception, FileNotFoundError) as error:
-        sys.stderr.write(f"skipped: the worker of the previous release ({error})\n")
-        return {}
-    return {"orders-previous": link_library(sources, directory / "library")}
+    """Return the library path of each extra worker that runs an earlier release."""
+    libraries: dict[str, Path] = {}
+    for release, its_programs in _EARLIER_RELEASES.items():
+        names = [f"{program}-v{release}" for program in its_programs if program in programs]
+        if not names:
+            continue
+        try:
+            sources = sources_of(release, directory / release)
+        except (pytest.skip.Exception, FileNotFoundError) as error:
+            sys.stderr.write(f"skipped: the workers of release {release} ({error})\n")
+        else:
+            libraries |= dict.fromkeys(names, link_library(sources, directory / f"library-{release}"))
+    return libraries
 
 
 def run_module(process: ServerProcess, module: str, *arguments: str, library: Path = ROOT) -> None:

@@ -22,7 +22,6 @@ _NAMES: Final = 30  # Keep this small, so that names are reused and deleted lock
 _JOURNAL_BYTES: Final = 600  # journal growth before switching to the next entity (about five jobs)
 _CAN_RETIRE: Final = hasattr(zkfence, "retire_marks")
 _LOCK_OPTIONS: Final[dict[str, Any]] = {"temporary": True} if _CAN_RETIRE else {}
-_REPLAYS: Final = "rejected replays" if _CAN_RETIRE else "rejected replays of the previous release"
 
 H = TypeVar("H", bound=Handle)
 
@@ -30,8 +29,8 @@ H = TypeVar("H", bound=Handle)
 def _is_rejection(error: ZkfenceError) -> bool:
     """Return whether the error means that the store rejected the request.
 
-    The previous zkfence version reports a retired mark as corrupt, and a token below the floor as a store failure. Both
-    count as rejections.
+    zkfence 0.2.0 reports a retired mark as corrupt, and a token below the floor as a store failure. Both count as
+    rejections.
     """
     return isinstance(error, Refused | MarkCorrupt) or "below the floor" in str(error)
 
@@ -47,7 +46,9 @@ class Entities(Generic[H]):
         self._prefix = f"{context.program}-"
         self._saved: deque[tuple[str, Stamp]] = deque()
         self._seen: set[str] = set()
-        for name in ("removed locks", "retired marks", _REPLAYS):
+        _, _, release = context.worker.partition("-v")
+        self._replays = f"rejected replays of {release}" if release else "rejected replays"
+        for name in ("removed locks", "retired marks", self._replays):
             self._report(name, 0)
 
     def job(self) -> None:
@@ -81,8 +82,8 @@ class Entities(Generic[H]):
             self._saved.append((entity, grant.stamp(entity)))
 
     def _count_and_tidy(self, locks: set[str]) -> None:
-        """Count the locks that ZooKeeper removed, and occasionally delete idle locks left by the previous version."""
-        from zkfence._admin import _locks  # the previous version also imports this file, and has no such module
+        """Count the locks that ZooKeeper removed, and occasionally delete idle locks left by zkfence 0.2.0."""
+        from zkfence._admin import _locks  # zkfence 0.2.0 also imports this file, and has no such module
 
         self._report("removed locks", len(self._seen - locks))
         self._seen = locks
@@ -108,7 +109,7 @@ class Entities(Generic[H]):
             except ZkfenceError as error:
                 if not _is_rejection(error):
                     raise
-                self._report(_REPLAYS, 1)
+                self._report(self._replays, 1)
             else:
                 self._report("accepted replay", f"{self._context.worker}: {stamp.to_json()}")
             self._saved.popleft()

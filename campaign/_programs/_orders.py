@@ -1,4 +1,4 @@
-"""Workload with one temporary lock per order in PostgreSQL. One extra worker runs the previous zkfence version."""
+"""Workload with one temporary lock per order in PostgreSQL. Extra workers run earlier releases of zkfence."""
 
 from __future__ import annotations
 
