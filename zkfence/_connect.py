@@ -39,6 +39,10 @@ _CLOSED_HINT: Final = (
     "A server closes the connection immediately if it is not serving yet, if its TLS settings do not match the "
     "client's, or if this host has reached its maxClientCnxns limit."
 )
+_FIPS_HINT: Final = (  # the server's response is the same as for a wrong password
+    ". If they are correct, the servers may be in FIPS mode, the default in ZooKeeper 3.9.6, which rejects DIGEST-MD5: "
+    "start them with -Dzookeeper.fips-mode=false, or use Kerberos, client certificates or digest authentication"
+)
 _KAZOO_NAMES: Final = {  # KazooClient's argument names, and their equivalents in connect()
     "auth_data": "auth",
     "sasl_options": "sasl",
@@ -136,8 +140,9 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
         failures = client._failures
         cause = next(reversed(failures.values()), error)
         if isinstance(error, AuthFailedError) or isinstance(cause, AuthFailedError | SessionClosedRequireSaslError):
+            hint = _FIPS_HINT if config.sasl and config.sasl["mechanism"] == "DIGEST-MD5" else ""
             raise AccessDenied(
-                "ZooKeeper rejected the credentials of this client: check the auth and sasl settings"
+                f"ZooKeeper rejected the credentials of this client: check the auth and sasl settings{hint}"
                 if config.auth or config.sasl
                 else "ZooKeeper requires authentication: pass sasl=, or set ZKFENCE_ZK_SASL"
             ) from error

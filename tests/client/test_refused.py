@@ -10,10 +10,12 @@ import pytest
 from kazoo.exceptions import AuthFailedError
 from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.states import KeeperState
+from typer.testing import CliRunner
 
 import zkfence
 from tests.tools.waiting import eventually, eventually_raises
 from zkfence import AccessDenied, FencedLock, NotConnected, ZkfenceError
+from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 
 from .conftest import Proxy
@@ -21,16 +23,19 @@ from .conftest import Proxy
 SASL = {"mechanism": "DIGEST-MD5", "username": "worker", "password": "secret"}
 
 
+def sasl_server(directory, config, *jvm_options) -> LocalEnsemble:
+    config = config | {"authProvider.1": "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"}
+    jaas = directory / "jaas.conf"
+    jaas.write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_worker="secret"; };')
+    jvm_options = [f"-Djava.security.auth.login.config={jaas}", *jvm_options]
+    return LocalEnsemble(durable=False, config=config, jvm_options=jvm_options)
+
+
 @pytest.fixture(scope="module")
 def strict(tmp_path_factory) -> Iterator[LocalEnsemble]:
     """Yield a server that requires SASL and allows only one connection at a time."""
-    sasl = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
-    config = {"sessionRequireClientSASLAuth": "true", "authProvider.1": sasl, "maxClientCnxns": 1}
-    jaas = tmp_path_factory.mktemp("sasl") / "jaas.conf"
-    jaas.write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_worker="secret"; };')
-    with LocalEnsemble(
-        durable=False, config=config, jvm_options=[f"-Djava.security.auth.login.config={jaas}"]
-    ) as ensemble:
+    config = {"sessionRequireClientSASLAuth": "true", "maxClientCnxns": 1}
+    with sasl_server(tmp_path_factory.mktemp("sasl"), config, "-Dzookeeper.fips-mode=false") as ensemble:
         yield ensemble
 
 
@@ -41,8 +46,25 @@ def test_missing_sasl_raises_access_denied(strict: LocalEnsemble) -> None:
 
 
 def test_wrong_sasl_password_raises_access_denied(strict):
-    with pytest.raises(AccessDenied):
+    with pytest.raises(AccessDenied, match=r"rejected the credentials.* -Dzookeeper.fips-mode=false"):
         zkfence.connect(strict.hosts, sasl=SASL | {"password": "wrong"}, connect_timeout=60.0)
+
+
+def test_error_does_not_mention_fips_mode_without_digest_md5(strict):
+    with pytest.raises(AccessDenied, match="rejected the credentials") as raised:
+        zkfence.connect(strict.hosts, auth=[("digest", "worker:secret")], connect_timeout=60.0)
+    assert "FIPS" not in str(raised.value)
+
+
+@pytest.mark.slow
+def test_check_names_fips_mode_if_server_rejects_correct_password(tmp_path):
+    with sasl_server(tmp_path, {}) as ensemble:
+        runner = CliRunner(env={"ZKFENCE_ZK_SASL": "DIGEST-MD5:worker:secret"})
+        result = runner.invoke(app, ["check", "--zk", ensemble.hosts, "--timeout", "60"])
+    if result.exit_code == 0:
+        pytest.skip("this server accepts DIGEST-MD5 by default: make test-current")
+    assert "FIPS mode" in result.stdout
+    assert "-Dzookeeper.fips-mode=false" in result.stdout
 
 
 def test_lock_survives_disconnect_during_sasl_exchange(strict):

@@ -323,7 +323,7 @@ def sasl_ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalEns
     jaas.write_text(_JAAS)
     with LocalEnsemble(
         config={"authProvider.1": "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"},
-        jvm_options=[f"-Djava.security.auth.login.config={jaas}"],
+        jvm_options=[f"-Djava.security.auth.login.config={jaas}", "-Dzookeeper.fips-mode=false"],
     ) as ensemble:
         yield ensemble
 
