@@ -6,4 +6,5 @@
 - ``_servers``: role, latency and settings of each server, and the quorum.
 - ``_session_and_namespace``: session, namespace, permissions and clocks, as a worker sees them.
 - ``_access``: nodes that are world-writable or more open than their namespace.
+- ``_epochs``: the share of the epochs that is used, and the time left.
 """

@@ -17,7 +17,7 @@ from kazoo.security import ACL, Id
 from ..._client._client import Client
 from ..._config._settings import Config
 from ..._connect import open_client
-from ..._core._layout import EPOCHS, Layout
+from ..._core._layout import Layout
 from ..._core._operations import (
     BadVersion,
     Check,
@@ -38,6 +38,7 @@ from ..._session._inherited_acl import with_acl
 from ..._session._lease import longest_tick
 from ..._session._session import Session
 from ._access import check_access
+from ._epochs import check_epochs
 from ._finding import NOT_WHITELISTED, Finding, Status
 from ._servers import ServerState
 
@@ -45,7 +46,7 @@ _MAX_CLOCK_SKEW: Final = 1.0  # seconds
 _NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
 _OUTAGE_FACTOR: Final = 3  # locks survive an outage if the session timeout is this many times longer
 _MANY_NAMES: Final = 100_000  # lock names; at 1 kB each, they fill a tenth of a server's default heap
-_NO_VERSION: Final = 2**31 - 1  # a node version that never matches
+_NO_VERSION: Final = 2**31 - 1  # a version that a new node cannot have
 
 
 def check_as_worker(
@@ -74,13 +75,13 @@ def check_as_worker(
                 yield Finding("namespace", Status.OK, f"{layout.namespace} will be created by the first lock")
             else:
                 found = f"{layout.namespace}, id {situation.identity.id}, {situation.issued} epochs used"
-                advice = "More than half of the epochs are used: reuse lock names (`zkfence docs locks`)"
-                many = situation.issued >= EPOCHS // 2
-                yield Finding("namespace", Status.WARNING if many else Status.OK, found, advice if many else "")
+                yield Finding("namespace", Status.OK, found)
                 if not isinstance(locks, Exception):
                     yield _check_names(locks.numChildren)
                 yield check_access(session, layout, left() / 2, all_acls=all_acls)
             yield _compare_clocks(client, parent, left)
+            if situation is not None:  # last, so that its sample cannot make another check time out
+                yield check_epochs(session, layout, situation.issued, left())
             yield _check_versions(client)
     except AccessDenied as error:
         yield Finding("namespace", Status.WRONG, str(error), "Check --zk-auth or ZKFENCE_ZK_SASL, and --acl")
@@ -178,7 +179,8 @@ def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[st
     """Check that a worker could create a lock, and return the deepest existing node on the namespace's path.
 
     Raises `AccessDenied` or `MissingChroot` otherwise. Nothing is changed: ZooKeeper checks the permissions of each
-    operation in turn, and aborts the transaction at the last one, whose version cannot match.
+    operation in turn, and aborts the transaction at a version that does not match. ``/epoch`` can have any version, so
+    the last operation checks that of the new node.
     """
     name = f"zkfence-check-{uuid.uuid4().hex}"
     if exists:
@@ -191,7 +193,7 @@ def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[st
     use = Create(lock), Check(lock, -1), SetData(lock, b"", -1), Create(f"{lock}/1"), Delete(f"{lock}/1")
     written = layout.epoch if exists else parent if parent == layout.namespace else lock
     with suppress(BadVersion):
-        yield from send_one(Multi((*use, SetData(written, b"", _NO_VERSION))))
+        yield from send_one(Multi((*use, SetData(written, b"", _NO_VERSION), Check(lock, _NO_VERSION))))
     return parent
 
 

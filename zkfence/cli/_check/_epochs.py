@@ -1,0 +1,52 @@
+"""Reports how many of the namespace's epochs are used, and estimates when they will run out."""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from typing import Final
+
+from ..._core._layout import EPOCHS, Layout
+from ..._core._operations import Exists, SessionLost, Stat, read
+from ..._session._driver import DeadlinePassed, Driver
+from ..._session._session import Session
+from ._finding import Finding, Status
+
+_WARN_DAYS: Final = 180
+_WARN_SHARE: Final = 0.9  # regardless of the estimate, which can miss load that comes in bursts
+_SAMPLE_SHARE: Final = 0.01  # below this, the end is too distant to slow a probe down, or to extrapolate a burst
+_MIN_AGE: Final = 3600  # seconds; the average of a younger namespace reflects only its deployment
+_ADVICE: Final = 'Follow "Replacing a namespace" in `zkfence docs repair`. Give per-entity locks a separate namespace'
+
+
+def check_epochs(session: Session, layout: Layout, issued: int, seconds: float) -> Finding:
+    left, share = EPOCHS - 1 - issued, issued / (EPOCHS - 1)
+    if left <= 0:
+        return Finding("epochs", Status.WRONG, "100% used, so no new lock can be created", _ADVICE)
+    rates = []  # (epochs per second, the period that was measured)
+    with suppress(DeadlinePassed, SessionLost), Driver(session, session.now() + seconds) as driver:
+        (first,) = driver.run(read(Exists(layout.epoch)))
+        if not isinstance(first, Exception):
+            if (age := time.time() - first.ctime / 1000) >= _MIN_AGE:
+                rates.append((_openings(first) / age, "on average since the namespace was created"))
+            if share >= _SAMPLE_SHARE and seconds >= 2:
+                started = session.now()
+                time.sleep(1)
+                (second,) = driver.run(read(Exists(layout.epoch)))
+                if not isinstance(second, Exception) and second.czxid == first.czxid:
+                    opened = _openings(second) - _openings(first)
+                    rates.append((opened / (session.now() - started), "in a sample of one second"))
+    daily, period = max(((rate * 86_400, period) for rate, period in rates), default=(0.0, ""))
+    days = left / daily if daily > 0 else math.inf
+    span = f"{days:.0f} days" if days < 730 else f"{days / 365:.0f} years" if days < 36_500 else "over 100 years"
+    estimate = f"{span} left at {daily:,.0f} a day, {period}" if daily > 0 else "too little use to estimate their end"
+    found = f"{math.floor(share * 1000) / 10}% used; {estimate}"
+    if days < _WARN_DAYS or share > _WARN_SHARE:
+        return Finding("epochs", Status.WARNING, found, _ADVICE)
+    return Finding("epochs", Status.OK, found)
+
+
+def _openings(epoch: Stat) -> int:
+    """Count the writes of ``/epoch``, whose version is a Java int. Its data is no measure, because repairs raise it."""
+    return epoch.version % 2**32
