@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import shlex
 import time
@@ -114,6 +115,18 @@ def test_tidy_removes_idle_locks_after_confirmation(run: Run, grant: Grant) -> N
     assert "names removed: 1" in run("tidy --idle 0s", "y\n").stdout
     assert run("list").stdout.splitlines()[-1] == "names: 1, in use: 1"
     grant.check()
+
+
+@pytest.mark.parametrize("name", ["order-7", "order-*", "order-[7]", "-order?"])
+def test_tidy_with_zero_idle_time_removes_named_lock(zkfence_ensemble, zkfence_zk, zkfence_namespace, name):
+    for each in ("order-70", "order-8", "-orders", name):
+        FencedLock(zkfence_zk, each, namespace=zkfence_namespace).acquire(timeout=60).release()
+    options = ["--yes", "--json", "--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace]
+    result = CliRunner().invoke(app, ["locks", "tidy", "--idle", "0", *options, "--", glob.escape(name)])
+    assert result.exit_code == 0, result.stderr
+    report = json.loads(result.stdout)
+    assert (report["idle"], report["removed"]) == ([name], 1)
+    assert len(zkfence_zk.get_children(f"{zkfence_namespace}/locks")) == 3
 
 
 @pytest.mark.parametrize("span", ["30", "d", "1e3d", "-1d", "1y"])

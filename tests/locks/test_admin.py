@@ -18,6 +18,7 @@ from kazoo.security import make_acl, make_digest_acl
 
 import zkfence
 from tests.tools.holders import Holders
+from tests.tools.waiting import eventually
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token
 from zkfence._admin import _locks
 from zkfence._admin._locks import IdleLocks, break_lock, contenders_of, find_idle, overview, tidy
@@ -222,6 +223,60 @@ def test_idle_time_is_estimated_from_timestamps_of_newer_nodes(
     use(zk, zkfence_namespace, "b")
     found = find()
     assert (found.lock_names, len(found.undated)) == (["c"], 1)
+
+
+def instant() -> float:
+    """Return a time that is after all earlier timestamps of the server and before all later ones."""
+    start = time.time()
+    eventually(lambda: time.time() > start + 0.004, "the clock advances")
+    return start + 0.002
+
+
+@pytest.fixture
+def tidy_before(zk, zkfence_namespace, monkeypatch):
+    """Return a function that removes the locks that were last used before a time, while a temporary lock exists."""
+
+    def run(cutoff: float) -> IdleLocks:
+        monkeypatch.setattr(_locks, "time", lambda: cutoff + 3600)
+        with FencedLock(zk, "temporary", namespace=zkfence_namespace, temporary=True):
+            found = find_idle(zk, 3600, namespace=zkfence_namespace)
+            tidy(zk, found)
+        zk.delete(f"{zkfence_namespace}/locks/temporary", recursive=True)  # as the server does within two minutes
+        return found
+
+    return run
+
+
+def test_second_run_removes_ordinary_locks_among_temporary_ones(zk, zkfence_namespace, tidy_before):
+    for name in "abcabc":
+        use(zk, zkfence_namespace, name)
+    assert sorted(tidy_before(instant()).undated) == ["a", "b", "c"]
+    assert tidy_before(instant()).undated == []
+    assert names(zk, zkfence_namespace) == []
+
+
+def test_frequent_runs_do_not_postpone_removal(zk, zkfence_namespace, tidy_before):
+    start = instant()
+    for name in "abab":
+        use(zk, zkfence_namespace, name)
+    assert tidy_before(start).undated == [], "both locks are known to be recent"
+    after_first_run = instant()
+    for _ in range(4):
+        use(zk, zkfence_namespace, "busy")
+        assert tidy_before(start).lock_names == []
+    tidy_before(after_first_run)
+    assert names(zk, zkfence_namespace) == ["busy"]
+
+
+def test_lock_in_regular_use_does_not_keep_idle_lock_undated(zk, zkfence_namespace, tidy_before):
+    for name in ("idle", "busy", "busy", "idle"):
+        use(zk, zkfence_namespace, name)
+    for _ in range(3):
+        cutoff = instant()
+        tidy_before(cutoff - 60)
+        use(zk, zkfence_namespace, "busy")
+    tidy_before(cutoff)
+    assert names(zk, zkfence_namespace) == ["busy"]
 
 
 def test_tidy_skips_inconsistent_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:

@@ -6,6 +6,7 @@ from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from itertools import compress
 from time import time
 from typing import Final
 
@@ -20,7 +21,7 @@ from .._core._eviction import evict, resolve_slot_name
 from .._core._layout import Layout
 from .._core._lock_nodes import LockNodes, QueueEntry, read_lock_nodes
 from .._core._repair import list_lock_nodes, read_namespace
-from .._core._tidy import ZxidTimes, record_timestamp, remove_idle
+from .._core._tidy import ZxidTimes, has_timestamp, record_timestamp, remove_idle
 from .._errors import LockError, RepairRefused
 from .._locks._lock import run_steps
 from .._session._session import Session
@@ -143,7 +144,8 @@ class IdleLocks:
 
     - ``names``: the number of locks in the namespace.
     - ``lock_names``: the idle locks. None of them was used after the zxid ``last``.
-    - ``undated``: locks whose idle time is unknown. ``oldest_undated`` is the least recently used of them.
+    - ``undated``: free locks whose last use may have been before or after the cutoff.
+    - ``to_date``: the least recently used free lock that is not idle and has no timestamp since its last use.
     - ``unreadable``: locks that could not be read, and may or may not be idle.
     """
 
@@ -152,7 +154,7 @@ class IdleLocks:
     lock_names: Sequence[str]
     last: int
     undated: Sequence[str]
-    oldest_undated: str | None
+    to_date: str | None
     unreadable: Sequence[str]
 
 
@@ -182,6 +184,7 @@ def find_idle(
     names = 0
     free: list[str] = []
     last_used = array("q")  # one zxid per free lock; a list of (name, zxid) pairs would use twice the memory
+    without_timestamp = bytearray()  # one flag per free lock
     unreadable = []
     for name, lock in _read_locks(session, layout, "*", on_progress):
         names += 1
@@ -190,12 +193,14 @@ def find_idle(
             if lock.is_empty and fnmatchcase(name, pattern):
                 free.append(name)
                 last_used.append(lock.last_used)
+                without_timestamp.append(not has_timestamp(lock))
         elif isinstance(lock, LockError) and fnmatchcase(name, pattern):
             unreadable.append(name)
-    last, newest = (dates.last_before, dates.newest) if idle > 0 else (_MAX_ZXID, _MAX_ZXID)
+    last = dates.last_before if idle > 0 else _MAX_ZXID
     unused = [name for name, used in zip(free, last_used, strict=True) if used <= last]
-    undated = [name for name, used in zip(free, last_used, strict=True) if used > newest]
-    _, oldest = min((each for each in zip(last_used, free, strict=True) if each[0] > newest), default=(0, None))
+    undated = [name for name, used in zip(free, last_used, strict=True) if last < used < dates.first_after]
+    candidates = compress(zip(last_used, free, strict=True), without_timestamp)
+    _, oldest = min((each for each in candidates if each[0] > last), default=(0, None))
     return IdleLocks(layout.namespace, names, unused, last, undated, oldest, unreadable)
 
 
@@ -203,13 +208,13 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
     """Remove the locks that `find_idle` found, unless they have been used since then. Workers can keep running.
 
     A removed lock is recreated on its next use, with higher tokens, which consumes one of the namespace's 2**32 epochs.
-    If some idle times are unknown, a timestamp is written to ZooKeeper so that the next run can compute them.
+    A timestamp is written to one of the remaining locks, so that a later run can date all locks that were used before.
 
     Safe to interrupt and to repeat. Raises `NotConnected` or `NamespaceDamaged`.
     """
     session, layout = _session_of(client), Layout(found.namespace)
-    if found.oldest_undated is not None:
-        run_steps(session, record_timestamp, layout.lock(found.oldest_undated))
+    if found.to_date is not None:
+        run_steps(session, record_timestamp, layout.lock(found.to_date))
     removed = 0
     refused: dict[str, LockError] = {}
     try:

@@ -4,11 +4,13 @@ This cannot revoke a grant or reissue a token. ZooKeeper does not delete a node 
 no contenders, and the next acquisition recreates it in a higher epoch.
 
 ZooKeeper records only the zxid of a lock's last use, not its time. The time is bounded by the next higher zxid that has
-a timestamp in some node's stat.
+a timestamp in some node's stat. Those of temporary locks disappear within minutes, so `record_timestamp` writes one
+that lasts.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 
 from .._errors import LockError, NamespaceDamaged
@@ -35,20 +37,26 @@ class ZxidTimes:
     """Bounds on the times of transactions, collected from the stats of lock nodes.
 
     ``last_before`` is the highest zxid that is known to precede ``time`` (Unix time), or 0 if there is none.
-    ``newest`` is the highest zxid whose time is known, or 0 if there is none.
+    ``first_after`` is the lowest zxid that is known to follow it, or infinity if there is none.
     """
 
     def __init__(self, time: float) -> None:
         self._milliseconds = time * 1000
         self.last_before = 0
-        self.newest = 0
+        self.first_after = math.inf
 
     def add(self, lock: LockNodes) -> None:
         for stat in lock.stats:
             for zxid, timestamp in ((stat.czxid, stat.ctime), (stat.mzxid, stat.mtime)):
-                self.newest = max(self.newest, zxid)
                 if timestamp <= self._milliseconds:
                     self.last_before = max(self.last_before, zxid)
+                else:
+                    self.first_after = min(self.first_after, zxid)
+
+
+def has_timestamp(lock: LockNodes) -> bool:
+    """Return whether the lock's own nodes bound the time of its last use. A newer timestamp would be a worse bound."""
+    return any(stat.mzxid >= lock.last_used for stat in lock.stats)
 
 
 def record_timestamp(path: str) -> Steps[None]:

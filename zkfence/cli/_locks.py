@@ -45,8 +45,8 @@ locks: Final = typer.Typer(no_args_is_help=True, help="Inspect, break and clean 
 
 
 def _parse_idle(text: str) -> float:
-    """Parse a duration that must have a unit, because ``--idle 30`` is more likely to mean days than seconds."""
-    if not text.rstrip()[-1:].isalpha():
+    """Parse a duration that needs a unit unless it is 0, because ``--idle 30`` more likely means days than seconds."""
+    if text != "0" and not text.rstrip()[-1:].isalpha():
         raise typer.BadParameter("the duration needs a unit, as in 90s, 1h30m, 30d or 8w")
     return parse_duration(text)
 
