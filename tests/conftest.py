@@ -39,7 +39,17 @@ _DEFAULT_HANDLERS = {
 # These directories are entirely in the second tier. The first tier neither imports them nor installs what they need.
 _SECOND_TIER = {
     Path(__file__).with_name(name)
-    for name in ("benchmarks", "campaign", "cluster", "compat", "deployment", "examples", "kill_stores", "packaging")
+    for name in (
+        "benchmarks",
+        "campaign",
+        "cluster",
+        "compat",
+        "deployment",
+        "drills",
+        "examples",
+        "kill_stores",
+        "packaging",
+    )
 }
 
 

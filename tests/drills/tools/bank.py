@@ -1,0 +1,240 @@
+"""The workload of every drill: transfers between accounts under temporary locks, with scheduled retirement."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+import psycopg
+
+import zkfence
+from tests.tools.waiting import eventually
+from zkfence_receivers import PostgresReceiver, StaleToken, Stamp, WrongNamespace
+
+PREFIX: Final = "order-"  # as in the documented commands
+ACCOUNTS: Final = tuple(f"{PREFIX}{number}" for number in range(32))
+_OPENING_BALANCE: Final = 1000
+_WORKERS: Final = 3
+# Workers contend for a few accounts and then move on, so that ZooKeeper can remove the locks of the others.
+_WINDOW: Final = 3
+_JOBS_PER_STEP: Final = 2
+_JOBS_PER_SAVE: Final = 11
+_JOB_INTERVAL: Final = 0.03  # seconds
+_RETIREMENT_INTERVAL: Final = 0.1
+_SESSION_TIMEOUT: Final = 30.0
+
+
+class _Saved(NamedTuple):
+    account: str
+    stamp: Stamp
+    tick: int
+    has_written: bool
+
+
+class _Rollback(Exception):
+    pass
+
+
+class Task:
+    """Threads that each repeat a job with a separate client and receiver. They can be stopped and started again."""
+
+    def __init__(
+        self, bank: Bank, job: Callable[[zkfence.Client, PostgresReceiver], None], threads: int, interval: float
+    ) -> None:
+        self._bank, self._job, self._size, self._interval = bank, job, threads, interval
+        self._stopping = threading.Event()
+        self._threads: list[threading.Thread] = []
+
+    def start(self) -> None:
+        assert not self._threads
+        self._stopping.clear()
+        self._threads = [threading.Thread(target=self._run, daemon=True) for _ in range(self._size)]
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self) -> None:
+        self._stopping.set()
+        eventually(lambda: not any(thread.is_alive() for thread in self._threads), "the jobs finish")
+        self._threads = []
+
+    def _run(self) -> None:
+        with self._recording_errors(), self._bank.connect() as zk, PostgresReceiver(self._bank.dsn) as store:
+            while not self._stopping.wait(self._interval):
+                with self._recording_errors():
+                    self._job(zk, store)
+
+    @contextmanager
+    def _recording_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._bank.errors.append(error)
+
+
+class Bank:
+    """Accounts in a protected table, the tasks that use them, and a record of what was acknowledged.
+
+    ``active`` has the accounts that workers use. ``expected_errors`` has those that a task may get; others fail the
+    drill. Tasks read ``namespace`` when they start.
+    """
+
+    def __init__(self, hosts: str, store: PostgresReceiver, dsn: str) -> None:
+        self.hosts, self.store, self.dsn = hosts, store, dsn
+        self.namespace = "/zkfence"
+        self.active = ACCOUNTS
+        self.expected_errors: tuple[type[Exception], ...] = ()
+        self.errors: list[Exception] = []
+        self.retired = 0
+        self.last_epoch = 0
+        self.workers = Task(self, self._work, _WORKERS, _JOB_INTERVAL)
+        self.retirement = Task(self, self._retire, 1, _RETIREMENT_INTERVAL)
+        self._jobs = itertools.count()
+        # Events are ordered by ticks, because the order of tokens is under test.
+        self._ticks = itertools.count(1)
+        self._mutex = threading.Lock()
+        self._balances = dict.fromkeys(ACCOUNTS, _OPENING_BALANCE)
+        self._written = dict.fromkeys(ACCOUNTS, 0)  # when the last acknowledged writer began to acquire
+        self._saved: list[_Saved] = []
+        store.migrate()
+        with psycopg.connect(dsn) as connection:
+            connection.execute("CREATE TABLE accounts (id integer PRIMARY KEY, balance integer)")
+            for account in ACCOUNTS:
+                connection.execute("INSERT INTO accounts VALUES (%s, %s)", [_id(account), _OPENING_BALANCE])
+        store.protect("accounts", resource=PREFIX + "{id}")
+
+    def connect(self, namespace: str | None = None) -> zkfence.Client:
+        return zkfence.connect(self.hosts, namespace=namespace or self.namespace, session_timeout=_SESSION_TIMEOUT)
+
+    def start(self) -> None:
+        """Start the workers, and the retirement once they have created the namespace."""
+        self.workers.start()
+        with self.connect() as zk:
+            self.wait_for(lambda: zk.exists(f"{self.namespace}/epoch"), "the namespace exists")
+        self.retirement.start()
+
+    def stop(self) -> None:
+        self.workers.stop()
+        self.retirement.stop()
+
+    def wait_for(self, condition: Callable[[], object], what: str) -> None:
+        """Like `eventually`, but fail as soon as a task gets an unexpected error."""
+        eventually(lambda: self._raise_unexpected() or condition(), what, every=0.05)
+
+    def wait_for_transfers(self, accounts: Iterable[str] | None = None) -> None:
+        """Wait until a new holder has written each account, by default each active one."""
+        now, names = next(self._ticks), list(accounts or self.active)
+        self.wait_for(lambda: all(self._written[name] > now for name in names), f"transfers reach {names}")
+
+    def wait_for_progress(self) -> None:
+        """Wait until every active account has been written again, and more marks have been retired."""
+        before = self.retired
+        self.wait_for_transfers()
+        self.wait_for(lambda: self.retired > before, "marks are retired")
+
+    def wait_for_error(self, kind: type[Exception]) -> None:
+        before = len(self.errors)
+        self.wait_for(lambda: any(isinstance(each, kind) for each in self.errors[before:]), f"a {kind.__name__}")
+
+    def marked(self) -> set[str]:
+        """Return the accounts that have a mark."""
+        with psycopg.connect(self.dsn) as connection:
+            return {name for (name,) in connection.execute("SELECT resource FROM zkfence.marks")}
+
+    def locked_out(self, namespace: str | None = None) -> set[str]:
+        """Return the accounts that reject a new holder from that namespace. The store is not changed."""
+        found = set()
+        with self.connect(namespace) as zk:
+            for account in ACCOUNTS:
+                try:
+                    with (
+                        zkfence.FencedLock(zk, account, temporary=True) as grant,
+                        self.store.transaction(account, grant),
+                    ):
+                        raise _Rollback
+                except WrongNamespace:
+                    found.add(account)
+                except _Rollback:
+                    pass
+        return found
+
+    def save(self, account: str, grant: zkfence.Grant, *, has_written: bool = False) -> None:
+        """Save what a paused holder would send later. Only the store can reject a stamp or a delegate."""
+        with self._mutex:
+            stamp = grant.stamp(account) if len(self._saved) % 3 else grant.delegate()
+            self._saved.append(_Saved(account, stamp, next(self._ticks), has_written))
+
+    def replay(self) -> Counter[str]:
+        """Assert that the stamps of all replaced holders are rejected. Return their number for each account."""
+        with self._mutex:
+            replaced = [each for each in self._saved if each.tick < self._written[each.account]]
+        for account, stamp, *_ in replaced:
+            try:
+                with self.store.transaction(account, stamp) as connection:
+                    connection.execute("UPDATE accounts SET balance = 0 WHERE id = %s", [_id(account)])
+            except (StaleToken, WrongNamespace):
+                continue
+            raise AssertionError(f"{account} accepted the stamp of a replaced holder: {stamp.to_json()}")
+        assert {each.has_written for each in replaced} == {True, False}, "both kinds of stamps must be replayed"
+        return Counter(each.account for each in replaced)
+
+    def audit(self) -> None:
+        """Stop the workers, and assert what every drill must preserve. The retirement must be running."""
+        self.workers.stop()
+        with self.connect() as zk:
+            for source, target in zip(ACCOUNTS[::2], ACCOUNTS[1::2], strict=True):
+                self._transfer(zk, self.store, source, target)  # raises if an account is locked out
+        assert self.replay().total() == len(self._saved)
+        self.wait_for(lambda: not self.marked(), "all marks are retired")
+        self.replay()  # now only the floors can reject them
+        self.retirement.stop()
+        self._raise_unexpected()
+        with psycopg.connect(self.dsn) as connection:
+            rows = connection.execute("SELECT id, balance FROM accounts").fetchall()
+        assert sum(balance for _, balance in rows) == _OPENING_BALANCE * len(ACCOUNTS)
+        assert {f"{PREFIX}{number}": balance for number, balance in rows} == self._balances
+
+    def _work(self, zk: zkfence.Client, store: PostgresReceiver) -> None:
+        job, active = next(self._jobs), self.active
+        window = [active[(job // _JOBS_PER_STEP + offset) % len(active)] for offset in range(_WINDOW)]
+        source, target = random.sample(window, 2)
+        if job % _JOBS_PER_SAVE == 0:
+            with zkfence.FencedLock(zk, source, temporary=True) as grant:
+                self.save(source, grant)
+        self._transfer(zk, store, source, target, save=job % _JOBS_PER_SAVE == 1)
+
+    def _transfer(
+        self, zk: zkfence.Client, store: PostgresReceiver, source: str, target: str, *, save: bool = False
+    ) -> None:
+        began, amount = next(self._ticks), random.randint(1, 100)
+        changes = {source: -amount, target: amount}
+        with zkfence.FencedLocks(zk, list(changes), temporary=True) as grants:
+            with store.transaction(grants) as connection:
+                # Read without row locks, so that only zkfence prevents a lost update.
+                balances = dict(connection.execute("SELECT id, balance FROM accounts").fetchall())
+                for account, change in changes.items():
+                    new = balances[_id(account)] + change
+                    connection.execute("UPDATE accounts SET balance = %s WHERE id = %s", [new, _id(account)])
+            with self._mutex:
+                for account, change in changes.items():
+                    self._balances[account] += change
+                    self._written[account] = max(self._written[account], began)
+                    self.last_epoch = max(self.last_epoch, grants[account].token.epoch)
+            if save:
+                self.save(source, grants[source], has_written=True)
+
+    def _retire(self, zk: zkfence.Client, store: PostgresReceiver) -> None:
+        self.retired += zkfence.retire_marks(zk, store, PREFIX).retired
+
+    def _raise_unexpected(self) -> None:
+        for error in self.errors:
+            if not isinstance(error, self.expected_errors):
+                raise error
+
+
+def _id(account: str) -> int:
+    return int(account.removeprefix(PREFIX))
