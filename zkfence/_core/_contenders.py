@@ -14,7 +14,6 @@ from ._kinds import EXCLUSIVE, READ, kind_of
 from ._layout import Layout, contender_name, counter_path, dump, fields_of, load_namespace_id, slot_name
 from ._lock_nodes import QueueEntry, read_lock_nodes
 from ._operations import (
-    Backoff,
     Check,
     ConnectionLost,
     Get,
@@ -143,9 +142,7 @@ def store_held_since(held: Sequence[tuple[str, int, float]]) -> Steps[None]:
 
     Deleted nodes and rejected writes are skipped. Each write wakes the waiters that watch the node.
     """
-    tries = 0
     while held:
-        yield Backoff(tries := tries + 1)  # the driver's backoff would restart after each successful read
         nodes = yield from read(*(Get(path) for path, _, _ in held))
         changes = {}
         for each, node in zip(held, nodes, strict=True):

@@ -99,8 +99,29 @@ def send(
         raise
 
 
-def is_throttled(replies: Replies) -> bool:
-    return Throttled in map(type, replies.results)
+class Throttling:
+    """Counts consecutive throttled batches, for the backoff.
+
+    Reads and writes count separately, or a loop that reads before each throttled write would never back off.
+    """
+
+    __slots__ = ("_counts",)
+
+    def __init__(self) -> None:
+        self._counts: dict[bool, int] = {}  # keyed by whether the batches write
+
+    def count(self, batch: Batch) -> int:
+        return self._counts.get(_writes(batch), 0) if self._counts else 0
+
+    def record(self, batch: Batch, replies: Replies) -> None:
+        if Throttled in map(type, replies.results):
+            self._counts[_writes(batch)] = self.count(batch) + 1
+        elif self._counts:
+            self._counts.pop(_writes(batch), None)
+
+
+def _writes(batch: Batch) -> bool:
+    return any(isinstance(operation, _WRITES) for operation in batch.operations)
 
 
 def extend_lease(session: Session, session_id: int | None, batch: Batch, replies: Replies) -> None:
@@ -145,7 +166,7 @@ class Driver:
         self._fired: deque[str | Departure] = deque()
         self._watched: set[str] = set()  # subscribed paths; "" stands for connection changes
         self._connection = session.connection  # used to detect a connection change before the subscription
-        self._throttled = 0  # consecutive throttled batches
+        self._throttling = Throttling()
 
     def __enter__(self) -> Self:
         return self
@@ -213,8 +234,8 @@ class Driver:
             # Subscribe before setting the watch, so that no event is missed.
             if type(operation) is Get and operation.watch and operation.path not in self._watched:
                 self._subscribe(operation.path)
-        if self._throttled:
-            self._do(Backoff(self._throttled))
+        if throttled := self._throttling.count(batch):
+            self._do(Backoff(throttled))
         if not session.ready:
             self._await_connection()
             return connection_lost(session, batch)
@@ -224,7 +245,7 @@ class Driver:
         self._await(responses, connection)
         replies = Replies(sent_at, session.kazoo.results(batch.operations, responses))
         extend_lease(session, session_id, batch, replies)
-        self._throttled = self._throttled + 1 if is_throttled(replies) else 0
+        self._throttling.record(batch, replies)
         return replies
 
     def _await(self, responses: BatchResponse, connection: int) -> None:

@@ -28,12 +28,12 @@ from .._errors import NotConnected
 from ._driver import (
     RESPONSE_GRACE_PERIOD,
     DeadlinePassed,
+    Throttling,
     WaitLimiter,
     backoff_delay,
     cap_timeout,
     connection_lost,
     extend_lease,
-    is_throttled,
     leave_later,
     seconds_until,
     send,
@@ -140,7 +140,7 @@ class Driver:
         self._watched = {""}  # the empty path stands for connection changes
         self._limit = RequestLimit.of(session)
         self._reservation: Reservation | None = None  # capacity for the next batch
-        self._throttled = 0  # consecutive throttled batches
+        self._throttling = Throttling()
         self._steps: Steps[Any] | None = None
         self._sent: _Sent | None = None
         self._is_abandoned = False
@@ -215,8 +215,8 @@ class Driver:
             if isinstance(operation, Get) and operation.watch and operation.path not in self._watched:
                 self._watched.add(operation.path)
                 session.subscribe(operation.path, self)
-        if self._throttled:
-            await self._do(Backoff(self._throttled))
+        if throttled := self._throttling.count(batch):
+            await self._do(Backoff(throttled))
         await self._reserve(len(batch.operations))
         try:
             if await self._await_connection():
@@ -237,7 +237,7 @@ class Driver:
         await self._await(responses, connection)
         self._sent = None
         replies = self._result(sent)
-        self._throttled = self._throttled + 1 if is_throttled(replies) else 0
+        self._throttling.record(batch, replies)
         return replies
 
     async def _await(self, responses: BatchResponse, connection: int) -> None:
