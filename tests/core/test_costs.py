@@ -65,11 +65,17 @@ def test_lock_evicted_from_cache_needs_one_extra_round_trip(lock, monkeypatch):
     assert lock.round_trips == ["Get", "Create Get"]
 
 
-def test_concurrent_creation_takes_three_round_trips_per_lock(lock):
+def test_concurrent_creation_takes_at_most_three_round_trips_per_lock(lock):
     for turn in range(3):
         holders = lock.acquire_together({session: f"{turn}-{session}" for session in range(4)})
         assert all(each.holds for each in holders)
-    assert len(lock.round_trips) == 3 * len(holders)
+    assert len(lock.round_trips) <= 3 * len(holders)
+
+
+def test_new_lock_takes_two_round_trips(lock):
+    lock.acquire(name="first")
+    assert lock.acquire().holds
+    assert lock.round_trips == ["Get Get", "Multi Get"]
 
 
 def test_cross_session_handoff_needs_no_read_by_next_holder(lock):

@@ -15,7 +15,7 @@ from zkfence._core._layout import Layout, dump
 from zkfence._core._operations import Batch, Create, Created, Delete, Get, Multi, Node, NoNode, Replies, Seal
 
 NAMESPACE = Namespace(Seal("/z", 0), "id", 0)
-SESSION: Any = SimpleNamespace(epoch_versions={}, cache=SimpleNamespace(namespace=lambda path: NAMESPACE))
+SESSION: Any = SimpleNamespace(cache=SimpleNamespace(namespace=lambda path: NAMESPACE))
 
 
 def stat(czxid: int) -> Any:

@@ -33,7 +33,6 @@ class Client:
         self.session_id = session_id
         leader.live.add(session_id)
         self._server = Connection(leader, session_id, leader.zxid)
-        self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
         self._unbroken = set()
         self._ids = iter(range(1000))

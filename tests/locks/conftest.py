@@ -144,10 +144,11 @@ class Faults:
 
 
 @pytest.fixture
-def faults(monkeypatch: pytest.MonkeyPatch) -> Faults:
+def faults(monkeypatch: pytest.MonkeyPatch) -> Iterator[Faults]:
     faults = Faults()
     monkeypatch.setattr(_lock, "Driver", faults.driver(_lock.Driver))
-    return faults
+    yield faults
+    assert not faults.lost_requests, "the test sent no create that could be lost"
 
 
 @pytest.fixture

@@ -89,6 +89,7 @@ def test_request_dropped_at_session_expiry_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     """Without the retry, an `acquire()` with no timeout would hang."""
+    lock.acquire().release()
     lost = drop_next_create(lock._session.kazoo, monkeypatch)
     acquiring = in_background(lambda: lock.acquire(timeout=20))
     assert lost.wait(60)

@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock
-from zkfence._core._cache import Prediction
+from zkfence._core._layout import dump
 from zkfence._core._operations import Batch, Children, Create, Effect, Get, Sync
 from zkfence._locks import _lock_base
 from zkfence._session._held_locks import HeldLocks
@@ -46,6 +46,7 @@ def test_node_lookup_is_preceded_by_sync(lock: FencedLock, faults: Faults) -> No
 
 
 def test_lost_create_request_is_retried(lock: FencedLock, nodes: Nodes, faults: Faults) -> None:
+    lock.acquire().release()
     faults.lost_requests = 2
     with lock.acquire(timeout=60) as grant:
         assert nodes.contenders("a") == [grant.path]
@@ -199,9 +200,13 @@ def test_late_release_keeps_node_in_recreated_namespace(
 
 def test_waiter_does_not_adopt_other_node_at_its_old_path(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, zkfence_namespace: str,
-    in_background: RunInBackground, monkeypatch,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     """The namespace is recreated after the waiter creates its node but before it first reads it."""
+    zk.create(f"{zkfence_namespace}/epoch", b"1", makepath=True)
+    zk.set(zkfence_namespace, dump(id="old"))
+    zk.create(f"{zkfence_namespace}/locks/a/1", makepath=True)  # an unused lock, so the node gets number 0
+    zk.set(f"{zkfence_namespace}/locks/a", dump(epoch=1))
     made: list[zkfence.Grant] = []
 
     def recreate_before_read(effect: Effect) -> None:
@@ -209,7 +214,6 @@ def test_waiter_does_not_adopt_other_node_at_its_old_path(
             made.append(None)  # type: ignore[arg-type]  # prevent recursion through `other`
             made[0] = recreate_namespace(other, zk, zkfence_namespace)
 
-    monkeypatch.setattr(Prediction, "expects_first", False)  # force a second round trip to read the node
     faults.before = recreate_before_read
     waiting = in_background(lambda: lock.acquire(timeout=60))
     eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter requeues")
@@ -250,6 +254,7 @@ def test_lock_is_not_granted_if_node_is_deleted_while_reading_older_epochs(
     with lock as grant:
         counter = grant.path.rpartition("/")[0]
     other_zk.delete(counter)  # force a rollover, after which older epochs must be read
+    other_zk.create(f"{counter}.keep")  # unless the lock has no children
     deleted: list[str] = []
 
     def delete_own_node(effect: Effect) -> None:

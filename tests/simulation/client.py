@@ -27,7 +27,6 @@ class Client:
         self.is_legacy = number < world.profile.legacy
         self.connection = 0
         self.session_timeout = 10.0
-        self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
         self._seals_by_path: dict[str, list[core.Seal]] = {}  # keyed by watched path
         self._unbroken: set[core.Seal] = set()

@@ -149,6 +149,8 @@ CONFIGURATIONS: Final = (
     _small("handoffs", 1, ["interrupt", "expire", "touch_contender"], workers=4, legacy=1, downgrades=1.0),
     _small("temporary locks", 2, rounds=2, temporary=1.0),
     _small("temporary locks in shared epochs", 1, ["cut", "interrupt"], rounds=2, shares=True, temporary=1.0),
+    _small("a lock is reopened in a shared epoch", 2, ["delete_counter", "delete_lock"], shares=True, rounds=2),
+    _small("the version of /epoch wraps around", 2, workers=3, locks=2, clients=2, first_version=2**31 - 1),
     _small("idle locks are removed", 2, ["tidy"], rounds=2),
     _small("a store", 2, uses_store=True, first_epoch=2**28),
     _small("a store that fails", 2, ["restart_store", "break_store"], uses_store=True),

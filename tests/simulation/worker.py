@@ -10,14 +10,14 @@ from zkfence._core import _operations as core
 from zkfence._core._acquire import Acquirer, Acquisition
 from zkfence._core._attempt import Attempt
 from zkfence._core._downgrade import downgrade
-from zkfence._core._epochs import find_namespace
 from zkfence._core._kinds import EXCLUSIVE, READ, Kind
 from zkfence._core._layout import Layout, dump, slot_name
+from zkfence._core._namespace import find_namespace
 from zkfence._core._queue import Granted
 from zkfence._core._release import leave, leave_all
 from zkfence._core._semaphore import SlotAcquisition
 from zkfence._core._shared_epoch import share_epoch
-from zkfence._errors import LockLost
+from zkfence._errors import EpochExhausted, LockLost
 from zkfence_receivers._receiver import Reply, Request
 from zkfence_receivers.words import Action, MarkCorrupt, Mode, Refused, Stamp, Stamps
 
@@ -53,7 +53,7 @@ class Worker:
             self.procedure = procedure = self._begin()
             granted: Granted | None = yield from self._until_interrupted(procedure.run())
             attempts = procedure.attempts
-            if granted is not None:
+            if granted is not None and not world.checker.awaits_repair(granted):
                 if world.trace is not None:
                     world.log(f"{self._task.name} IS GRANTED {granted.token.dotted}, {granted.attempt.path}")
                 holding = world.checker.granted(self._task.name, client.session_id, granted, attempts)
@@ -111,6 +111,9 @@ class Worker:
             except StopIteration as stop:
                 self._task.is_acquiring = False
                 return stop.value
+            except EpochExhausted:
+                self._world.checker.exhausted(self._task.name)
+                break
             except (core.SessionLost, LockLost):
                 self._task.is_acquiring = False
                 raise
@@ -179,7 +182,7 @@ class Worker:
             is_certain = True
             if mode is Mode.READ:
                 continue
-            entry = b"%d.%d" % (granted.token, number)
+            entry = b"%d.%d" % (world.checker.rank(granted.token, attempt.guid), number)
             world.checker.sending(entry)
             action, payload = Action.CHANGE, entry
             if world.rng.happens(0.7):

@@ -6,9 +6,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from zkfence._core import _epochs, _queue
 from zkfence._core import _operations as core
-from zkfence._core import _queue
-from zkfence._core._layout import dump
+from zkfence._core._layout import EPOCHS, dump
 
 from .checker import Checker, Violation
 from .client import Client
@@ -46,9 +46,15 @@ class World:
         self.steps = 0
         self._fault_steps = {nth for event, nth in self._scheduled_faults if event == "step"}
         if self.profile.first_epoch:
-            epoch = str(self.profile.first_epoch).encode()
-            creates = (core.Create("/z", dump(id="id0")), core.Create("/z/epoch", epoch), core.Create("/z/locks"))
-            self.leader.write(core.Multi(creates), 0)
+            draft = self.leader.draft()
+            draft.create(core.Create("/z", dump(id="id0")))
+            for path, data, stat in (
+                ("/z/epoch", b"%d" % self.profile.first_epoch, {"version": self.profile.first_version}),
+                ("/z/locks", b"", {"cversion": self.profile.first_cversion}),
+            ):
+                draft.tree[path] = draft.create(core.Create(path, data)).stat._replace(**stat)
+            self.leader.commit(draft)
+            self.checker.check_epoch()
         self.clients = [Client(self, number) for number in range(self.profile.clients)]
         self._workers: list[tuple[Task, Worker]] = []
         for number in range(self.profile.workers):
@@ -142,7 +148,7 @@ class World:
 
     def run(self) -> None:
         """Run until every worker has finished. Raises `Violation` if an invariant is violated."""
-        with _crowd(self.profile.crowd):
+        with _settings(self.profile.crowd):
             try:
                 self._run()
             except Violation:
@@ -190,10 +196,11 @@ def seeded(seed: int, *, is_traced: bool = False) -> World:
 
 
 @contextmanager
-def _crowd(size: int) -> Iterator[None]:
-    before = _queue._SHORT_QUEUE
-    _queue._SHORT_QUEUE = size  # type: ignore[misc]
+def _settings(size: int) -> Iterator[None]:
+    """Set the length of a short queue, and silence the warning about aged namespaces."""
+    before = _queue._SHORT_QUEUE, _epochs._WARN_AT
+    _queue._SHORT_QUEUE, _epochs._WARN_AT = size, EPOCHS  # type: ignore[misc]
     try:
         yield
     finally:
-        _queue._SHORT_QUEUE = before  # type: ignore[misc]
+        _queue._SHORT_QUEUE, _epochs._WARN_AT = before  # type: ignore[misc]

@@ -2,7 +2,7 @@
 
 One leader commits transactions serially and keeps every state. A connection is served from a *view*, a state that may
 lag behind. It executes requests in order and delivers watch events before any response that reflects the change.
-Sequence numbers saturate at a low maximum.
+Sequence numbers saturate at a low maximum, and versions wrap around.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from zkfence._core import _operations as core
 from .randomness import Randomness
 
 END: Final = 7  # sequence numbers saturate at this value
+SATURATED: Final = -2  # the cversion of a childless node whose count of creations has stopped at 2**31 - 1
 
 
 class Entry(NamedTuple):
@@ -39,6 +40,17 @@ class Entry(NamedTuple):
 LOCAL: Final = frozenset({core.Get, core.Exists, core.Children})  # reads served without contacting the leader
 
 Tree = Mapping[str, Entry]
+
+
+def _wrapped(number: int) -> int:
+    """Return the number as a Java int."""
+    return int.from_bytes((number % 2**32).to_bytes(4), signed=True)
+
+
+def _counted(cversion: int, children: int) -> int:
+    """Return a node's next ``cversion``, which is twice its count of creations, less its children."""
+    is_saturated = SATURATED - 100 < cversion <= SATURATED
+    return SATURATED - children if is_saturated else _wrapped(cversion + 1)
 
 
 class Deletion(str):
@@ -82,7 +94,7 @@ class Draft:
         entry = self._entry(change.path)
         if change.version not in (-1, entry.version):
             raise core.BadVersion
-        self.tree[change.path] = entry._replace(data=change.data, version=entry.version + 1)
+        self.tree[change.path] = entry._replace(data=change.data, version=_wrapped(entry.version + 1))
         self.changed.append(change.path)
 
     def create(self, create: core.Create) -> core.Created:
@@ -106,7 +118,7 @@ class Draft:
             self._zxid,
             min(sequence + 1, self._end),
             (*children, name),
-            cversion + 1,
+            _counted(cversion, len(children) + 1),
             is_container,
         )
         return core.Created(path, entry)
@@ -125,7 +137,9 @@ class Draft:
         parent_path = parent_path or "/"
         parent = self.tree[parent_path]
         left = tuple([each for each in parent.children if each != name])
-        self.tree[parent_path] = parent._replace(pzxid=self._zxid, children=left, cversion=parent.cversion + 1)
+        self.tree[parent_path] = parent._replace(
+            pzxid=self._zxid, children=left, cversion=_counted(parent.cversion, len(left))
+        )
 
     def delete_all(self, path: str) -> None:
         # real tools delete in different orders

@@ -2,8 +2,8 @@
 
 from uuid import uuid4
 
-from zkfence._core._epochs import find_namespace
 from zkfence._core._layout import Layout
+from zkfence._core._namespace import find_namespace
 from zkfence._core._shared_epoch import share_epoch
 from zkfence._locks._lock import run_steps
 from zkfence._session._session import Session

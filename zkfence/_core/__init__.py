@@ -9,8 +9,8 @@ Each step is a generator that yields ZooKeeper operations (`Batch`, `WaitChanged
 - ``_kinds``: the lock types and their compatibility. ``_ordering``: a sorted index of contenders.
 - ``_semaphore``: slot assignment. ``_downgrade``: turning a writer into a reader.
 - ``_release``: deleting the contender's node and writing the watermark.
-- ``_epochs``: creating namespaces and locks, and epoch rollover.
-- ``_shared_epoch``: creating locks concurrently without contention on the epoch node.
+- ``_namespace``: finding and creating a namespace. ``_epochs``: finding a lock's epoch, or opening a new one.
+- ``_shared_epoch``: opening locks concurrently without contention on the epoch node.
 - ``_first_contender``: creating a counter path together with its first contender.
 - ``_cache``: the per-session cache of lock state. ``_seal``: the watch that invalidates it.
 - ``_layout``: paths and data formats. ``_operations``: the requests and waits that a step can yield.

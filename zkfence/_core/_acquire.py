@@ -8,12 +8,12 @@ from typing import Protocol, cast
 from .._errors import ForeignNode
 from ._attempt import Attempt
 from ._cache import CachedLock
-from ._epochs import find_epoch, find_existing, find_namespace, reserve_new
-from ._first_contender import create_with_first_contender
-from ._layout import CEILING, contender_name, contenders_in, counter_path, load_lock_epoch, sequence_of
+from ._epochs import find_epoch
+from ._layout import CEILING, contenders_in, counter_path, load_lock_epoch, sequence_of
+from ._lock_nodes import is_orphaned
+from ._namespace import find_namespace
 from ._operations import (
     Backoff,
-    BadVersion,
     Children,
     ConnectionLost,
     Create,
@@ -29,13 +29,13 @@ from ._operations import (
     Throttled,
     WaitChanged,
     WaitConnected,
+    pace,
     read,
     send,
     unwrap,
 )
 from ._queue import Granted, Queue, StartOver, WouldBlock, grant, is_session_confirmed
 from ._release import ensure_deleted, find_own_node, guid_of
-from ._shared_epoch import opening
 
 
 class Acquirer(Protocol):
@@ -94,21 +94,19 @@ class Acquisition:
 
     def _try_once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
-        facts = session.cache.lock(attempt.lock_path)
-        if facts is None and not self._reads_own:  # a new ACL needs the full lookup, which loads inherited ACLs
-            facts = (yield from find_existing(attempt, session)) or (yield from reserve_new(attempt, session))
-        facts = facts or (yield from find_epoch(attempt, session, self._fresh_id))
+        # A new ACL needs the full lookup, which loads inherited ACLs.
+        facts = session.cache.lock(attempt.lock_path) or (
+            yield from find_epoch(attempt, session, self._fresh_id, guess=not self._reads_own)
+        )
+        tries = 1
         while True:
-            if attempt.marker:
-                yield from self._open(facts)
             snapshot = None if attempt.path else (yield from self._create_node(facts))
             number = sequence_of(attempt.path) if attempt.path else -1
             if 0 <= number < self._ceiling:
                 break
             session.cache.forget_lock(attempt.lock_path)
-            facts = yield from find_epoch(
-                attempt, session, self._fresh_id, closed=facts.epoch, missing=not attempt.path
-            )
+            yield from pace(tries := tries + 1)
+            facts = yield from find_epoch(attempt, session, self._fresh_id, closed=facts.epoch)
             if attempt.path and attempt.epoch != facts.epoch:  # another client rolled the lock: delete the stale node
                 yield from ensure_deleted(attempt.path, attempt.czxid)
                 attempt.clear_node()
@@ -129,23 +127,19 @@ class Acquisition:
         return facts.older_epochs_empty and (is_alone or number == 0)
 
     def _create_node(self, facts: CachedLock) -> Steps[Node | None]:
-        """Create the attempt's node and read the counter path in one batch. Watch the node if its name is predictable.
+        """Create the attempt's node and read the counter path in one batch.
 
         Return the counter path's node if it was read. If ``attempt.path`` stays empty, the counter path does not exist.
         """
         attempt, epoch = self._attempt, facts.epoch
         counter = counter_path(attempt.lock_path, epoch)
         create = Create(f"{counter}/{attempt.kind.prefix}", attempt.data, contender=True)
-        reads = [Get(counter)]
-        if facts.prediction.expects_first:
-            reads.append(Get(f"{counter}/{contender_name(attempt.kind.prefix, 0)}", watch=True))
+        reads = (Get(counter), Get(attempt.lock_path)) if attempt.temporary else (Get(counter),)
         tries = 0
         while True:
             yield WaitConnected()  # a create that was never sent needs no recovery
             attempt.creating(epoch)
-            connection = self._session.connection
-            replies = yield from send(create, *reads)
-            outcome, snapshot = replies.results[:2]
+            outcome, snapshot, *lock = (yield from send(create, *reads)).results
             if isinstance(outcome, NoNode):
                 attempt.clear_node()
                 return None
@@ -166,26 +160,10 @@ class Acquisition:
             attempt.queued(unwrap(outcome), self._session.session_id)
             if snapshot is None or isinstance(snapshot, Failure):
                 return None
-            if reads[-1].path == attempt.path:
-                attempt.path = reads[-1].path  # share the string that kazoo stores with the watch, to save memory
-                self._record_watch(replies.results[-1], connection)
+            if lock and is_orphaned(unwrap(snapshot).stat.czxid, lock[0]):
+                yield from ensure_deleted(attempt.path, attempt.czxid)
+                raise StartOver
             return cast(Node, unwrap(snapshot))
-
-    def _open(self, facts: CachedLock) -> Steps[None]:
-        """Create the counter path and first contender of a reserved lock. Raises `StartOver` after losing a race."""
-        try:
-            yield from create_with_first_contender(
-                self._attempt, self._session, facts.epoch, opening(self._attempt, facts)
-            )
-        except (BadVersion, NoNode, NodeExists, ConnectionLost):
-            raise StartOver from None
-
-    def _record_watch(self, own: object, connection: int) -> None:
-        """Record that the attempt's node is watched. ``own`` is the result of the read that set the watch."""
-        if isinstance(own, NoNode):
-            raise StartOver
-        if isinstance(own, Node) and own.stat.czxid == self._attempt.czxid:
-            self._attempt.connection = connection
 
     def _after_node_exists(self, epoch: int, counter: str) -> Steps[Created | None]:
         """Handle `NodeExists` from a sequential create. Return the attempt's node if it exists, or ``None`` to retry.

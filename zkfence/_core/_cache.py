@@ -28,6 +28,8 @@ class Namespace:
     version: int
     shared: SharedEpoch | None = None
     issued: int = 0  # a lower bound for /epoch, or 0 if the last lock that was looked up did not exist
+    next_version: int | None = None  # the version of /epoch after this session's pending transactions
+    has_warned: bool = False  # about the number of epochs left
 
 
 @dataclass(slots=True)
@@ -37,18 +39,9 @@ class Prediction:
     last: int = -1  # the session's latest sequence number
     is_alone: bool = False  # true if the session's last two sequence numbers were consecutive
 
-    @classmethod
-    def for_new_lock(cls) -> Prediction:
-        return cls(is_alone=True)
-
     def record(self, number: int) -> None:
         self.is_alone = number == self.last + 1
         self.last = number
-
-    @property
-    def expects_first(self) -> bool:
-        """Whether the session has just created the lock, so that its contender will probably get number 0."""
-        return self.is_alone and self.last == -1
 
 
 @dataclass(slots=True)

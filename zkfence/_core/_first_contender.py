@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from ._attempt import Attempt
 from ._layout import contender_name
 from ._operations import (
+    BadVersion,
     Check,
     ConnectionLost,
     Create,
@@ -16,6 +18,7 @@ from ._operations import (
     Get,
     Multi,
     Node,
+    NodeExists,
     NoNode,
     SessionLost,
     SessionView,
@@ -26,12 +29,15 @@ from ._operations import (
 )
 from ._release import find_own_node, guid_of, remove_marker
 
+LOST_RACE: Final = (BadVersion, NodeExists, NoNode)  # how a transaction fails if another client was faster
+
 
 def create_with_first_contender(
     attempt: Attempt, session: SessionView, epoch: int, changes: Sequence[Create | Delete | SetData | Check]
 ) -> Steps[None]:
     """Create the counter path and the attempt's node in one transaction with ``changes``, which set the epoch.
 
+    This saves a round trip, and the server never removes a container that has had no child.
     Raises the transaction's error if it failed, or `NoNode` if the new node has already been deleted.
     """
     attempt.creating(epoch)

@@ -164,6 +164,15 @@ def load_epoch(path: str, data: bytes) -> int:
     return int(data)
 
 
+def epochs_left(issued: int, version: int) -> int:
+    """Return the number of epochs that remain, given the value and the version of ``/epoch``.
+
+    The version is a Java int that wraps around. It can reach -1 shortly before the value reaches its limit, and no
+    compare-and-set is possible then, because -1 matches any version.
+    """
+    return max(0, min(EPOCHS - 1 - issued, (-1 - version) % 2**32))
+
+
 def dump_watermark(number: int, czxid: int) -> bytes:
     """Serialize a watermark, which states that all contenders up to ``number`` have left. ``czxid`` is the holder's."""
     return dump(gone=number, by=czxid)

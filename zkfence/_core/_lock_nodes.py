@@ -1,14 +1,14 @@
-"""Listing the contenders and the last use of many locks in batches, without reading node data."""
+"""Listing the contenders and the last use of many locks in batches."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from zkfence_receivers.words import Token
 
-from ._layout import CEILING, contenders_in, counter_path, epochs_in
-from ._operations import Children, Listing, NoNode, Stat, Steps, read_many
+from ._layout import CEILING, contenders_in, counter_path, epochs_in, fields_of
+from ._operations import Children, Exists, Get, Listing, Node, NoNode, Stat, Steps, read_many
 
 
 class QueueEntry(NamedTuple):
@@ -51,11 +51,41 @@ class LockNodes(NamedTuple):
         return max(stat.pzxid for stat in self.stats)
 
 
+def list_locks(paths: Sequence[str]) -> Steps[list[Any]]:
+    """List the children of each lock, including a counter path that the server hides.
+
+    Since ZOOKEEPER-4846, a server that restarts can list no children for a lock that was deleted and recreated while it
+    wrote a snapshot. The children still exist, so look up the counter path that the lock's data names.
+    """
+    listings = yield from read_many([Children(path) for path in paths])
+    empty = [index for index, each in enumerate(listings) if isinstance(each, Listing) and not epochs_in(each.names)]
+    nodes = yield from read_many([Get(paths[index]) for index in empty])
+    named = [
+        (index, epoch)
+        for index, node in zip(empty, nodes, strict=True)
+        if isinstance(node, Node)
+        for epoch in epochs_in([str(fields_of(node.data).get("epoch"))])
+    ]
+    counters = yield from read_many([Exists(counter_path(paths[index], epoch)) for index, epoch in named])
+    for (index, epoch), counter in zip(named, counters, strict=True):
+        if not isinstance(counter, NoNode):
+            listings[index] = Listing([*listings[index].names, str(epoch)], listings[index].stat)
+    return listings
+
+
+def is_orphaned(czxid: int, lock: object) -> bool:
+    """Return whether the node with this creation id has outlived its lock, given a later `Get` of the lock.
+
+    A leader that lists no children for a temporary lock (see `list_locks`) deletes it, and leaves them in place.
+    """
+    return isinstance(lock, NoNode) or (isinstance(lock, Node) and lock.stat.czxid > czxid)
+
+
 def read_lock_nodes(paths: Sequence[str]) -> Steps[Mapping[str, LockNodes | Exception]]:
     """List the nodes of each lock. A missing or unreadable lock maps to its exception, as with `read`."""
     found: dict[str, LockNodes | Exception] = {}
     counters: list[tuple[str, int]] = []
-    listings = yield from read_many([Children(path) for path in paths])
+    listings = yield from list_locks(paths)
     for path, listing in zip(paths, listings, strict=True):
         found[path] = LockNodes(path, listing, {}) if isinstance(listing, Listing) else listing
         if isinstance(listing, Listing):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, MutableMapping, Sequence
+from collections.abc import Generator, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from ._cache import Cache
@@ -254,6 +254,17 @@ def send(*operations: Operation, leaving: PastHolder | None = None) -> Steps[Rep
     return cast(Replies, (yield Batch(operations, leaving)))
 
 
+def pace(tries: int) -> Steps[None]:
+    """Back off before try number ``tries`` of a loop. The second is immediate, because one lost race is routine."""
+    if tries > 2:
+        yield Backoff(tries - 1)
+
+
+def version_after(version: int, changes: int) -> int:
+    """Return a node's version after that many changes. Versions wrap around like a Java int."""
+    return (version + changes + 2**31) % 2**32 - 2**31
+
+
 def creates_persistent(batch: Batch) -> bool:
     """Return whether the batch creates a node that outlives the session."""
     return any(
@@ -325,10 +336,6 @@ class SessionView(Protocol):
     @property
     def session_timeout(self) -> float:
         """The session timeout in seconds."""
-
-    @property
-    def epoch_versions(self) -> MutableMapping[str, int]:
-        """The expected version of each ``/epoch`` node after this session's pending writes."""
 
     def remaining(self) -> float:
         """Return the seconds for which acknowledged writes guarantee that the session stays alive."""

@@ -32,8 +32,8 @@ from typing import Any, Final, NamedTuple
 
 from .._errors import EpochExhausted, NamespaceDamaged, RepairRefused
 from ._attempt import Attempt
-from ._epochs import create_namespace
-from ._layout import EPOCHS, Identity, Layout, contenders_in, load_epoch, load_identity, load_lock_epoch
+from ._layout import EPOCHS, Identity, Layout, contenders_in, epochs_left, load_epoch, load_identity, load_lock_epoch
+from ._namespace import create_namespace
 from ._operations import (
     BATCH,
     Backoff,
@@ -56,6 +56,7 @@ from ._operations import (
     send,
     send_one,
     unwrap,
+    version_after,
 )
 from ._queue import Granted
 
@@ -140,12 +141,13 @@ def objections(before: NamespaceState | None, after: NamespaceState) -> list[str
     if before is not None and after.identity.id != before.identity.id and after.identity.id in before.identity.former:
         found.append(
             f"{after.identity.id} is a former id of this namespace: restoring it would lock out the resources of the "
-            "current id. Instead, move the data of the former id's resources to a new location and adopt() it there"
+            "current id. Instead, free the former id's resources with `zkfence receiver retire`, or move their data "
+            "to a new location and adopt() it there (`zkfence docs repair`)"
         )
-    if after.issued >= EPOCHS // 2 and (before is None or after.issued > before.issued):
+    if 2 * after.issued >= EPOCHS + (0 if before is None else before.issued):
         found.append(
-            f"epoch {after.issued} would irreversibly use more than half of all epochs. The token is probably forged "
-            "or mistyped; reset that resource's mark instead"
+            f"epoch {after.issued} would irreversibly use more than half of the remaining epochs. If the token is "
+            "forged or mistyped, reset that resource's mark instead"
         )
     return found
 
@@ -175,7 +177,7 @@ def raise_floor(
         outcomes = {
             lead: plan_raise(layout, NamespaceState(identity, issued + lead), epoch, namespace_id)
             for lead in leads
-            if issued + lead < EPOCHS - 1
+            if lead < max(1, epochs_left(issued, snapshot.versions[1]))
         }
         changes = [_transaction(layout, snapshot, lead, outcome) for lead, outcome in outcomes.items()]
         *results, latest = (yield from send(*changes, Get(layout.epoch))).results
@@ -184,7 +186,7 @@ def raise_floor(
                 unwrap(result)
                 return outcome
         # Another client changed the namespace, or a response was lost. The next read shows which.
-        missed = latest.stat.version - snapshot.versions[1] if isinstance(latest, Node) else 0
+        missed = version_after(latest.stat.version, -snapshot.versions[1]) if isinstance(latest, Node) else 0
         first = max(0, missed - BATCH // 2)
         leads = range(first, first + BATCH)
         yield Backoff(tries)
@@ -193,11 +195,10 @@ def raise_floor(
 
 def _transaction(layout: Layout, snapshot: _Snapshot, lead: int, after: NamespaceState) -> Multi:
     name_version, epoch_version = snapshot.versions
-    epoch_version = (epoch_version + lead + 2**31) % 2**32 - 2**31  # versions wrap around like a Java int
     return Multi(
         (
             SetData(layout.namespace, after.identity.to_data(), name_version),
-            SetData(layout.epoch, str(after.issued).encode(), epoch_version),
+            SetData(layout.epoch, str(after.issued).encode(), version_after(epoch_version, lead)),
         )
     )
 
@@ -257,19 +258,17 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool =
         children, found = yield from read(Children(lock), Get(lock))
         if isinstance(found, NoNode) or isinstance(children, NoNode):
             return RetireResult(RetireStatus.ABOVE)
-        if load_lock_epoch(lock, unwrap(found).data) > floor:
+        if (epoch := load_lock_epoch(lock, unwrap(found).data)) > floor:
             return RetireResult(RetireStatus.ABOVE)
         counters = []
-        for name in unwrap(children).names:
+        for name in sorted({*unwrap(children).names, str(epoch)}):  # a listing can be incomplete; see `list_locks`
             if not (name.isascii() and name.isdecimal()):
                 return RetireResult(RetireStatus.BUSY, f"{lock}/{name}")
             counters.append(f"{lock}/{name}")
         listings = yield from read(*(Children(counter) for counter in counters))
+        existing = {path: each for path, each in zip(counters, listings, strict=True) if not isinstance(each, NoNode)}
         inside = [
-            f"{counter}/{name}"
-            for counter, listing in zip(counters, listings, strict=True)
-            if not isinstance(listing, NoNode)
-            for name in sorted(unwrap(listing).names)
+            f"{counter}/{name}" for counter, listing in existing.items() for name in sorted(unwrap(listing).names)
         ]
         if inside and all(_is_in_semaphore(path) for path in inside):
             return RetireResult(RetireStatus.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
@@ -280,7 +279,7 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool =
             return RetireResult(RetireStatus.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
         if dry_run:
             return RetireResult(RetireStatus.DUE)
-        to_delete = [*inside, *counters, lock]
+        to_delete = [*inside, *existing, lock]
         if sum(len(path) + _PATH_OVERHEAD for path in to_delete) > _MAX_TRANSACTION_BYTES:
             return RetireResult(RetireStatus.BUSY, inside[-1])
         try:

@@ -1,10 +1,11 @@
-"""Creating locks without competing for ``/epoch``. The proof is in docs/internals/protocol.md, "Shared epochs"."""
+"""Opening locks without competing for ``/epoch``. The proof is in docs/internals/protocol.md, "Shared epochs"."""
 
 from __future__ import annotations
 
 from ._attempt import Attempt
 from ._cache import CachedLock, Namespace, SharedEpoch
-from ._layout import EPOCHS, PLACEHOLDER, Layout, dump, load_epoch, marker_path, may_be_slot
+from ._first_contender import LOST_RACE, create_with_first_contender
+from ._layout import PLACEHOLDER, Layout, dump, epochs_left, load_epoch, load_lock_epoch, marker_path, may_be_slot
 from ._operations import (
     Check,
     ConnectionLost,
@@ -47,17 +48,18 @@ def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
     return locks.czxid, locks.cversion - locks.numChildren
 
 
-def share_epoch(layout: Layout, lock: str, namespace: Namespace) -> Steps[None]:
-    """Make one attempt to set ``namespace.shared``, unless another client has already created ``lock``."""
-    locks, node, opened = yield from read(Exists(layout.locks), Get(layout.epoch), Exists(lock))
-    if isinstance(node, Node) and namespace.shared is None and isinstance(opened, NoNode):
+def share_epoch(layout: Layout, lock: str, namespace: Namespace, lock_node: Node | None = None) -> Steps[None]:
+    """Make one attempt to set ``namespace.shared``, unless another client has opened ``lock`` since ``lock_node``."""
+    locks, node, current = yield from read(Exists(layout.locks), Get(layout.epoch), Get(lock))
+    is_opened = isinstance(current, Node) and (lock_node is None or current.data != lock_node.data)
+    if isinstance(node, Node) and namespace.shared is None and not is_opened:
         namespace.shared = yield from _issue(layout, locks, node)
 
 
 def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedEpoch | None]:
     """Issue the next epoch as a shared epoch. ``node`` is ``/epoch``, and must have been read *after* ``locks``."""
     epoch = load_epoch(layout.epoch, node.data) + 1
-    if epoch >= EPOCHS:
+    if not epochs_left(epoch - 1, node.stat.version):
         return None
     increment = Multi((SetData(layout.epoch, str(epoch).encode(), node.stat.version),))
     _, after = (yield from send(increment, Get(layout.epoch))).results
@@ -66,41 +68,59 @@ def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedE
     return SharedEpoch(epoch, deletions(locks)) if is_issued else None
 
 
-def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -> Steps[CachedLock | None]:
-    """Reserve the name with a placeholder node and select its epoch. Return ``None`` to fall back to `find_epoch`."""
-    layout, shared = attempt.layout, namespace.shared
+def open_shared(
+    attempt: Attempt, session: SessionView, namespace: Namespace, lock_node: Node | None = None
+) -> Steps[CachedLock | None]:
+    """Open the lock in a shared epoch, with the attempt's node as its first contender. Return ``None`` on failure.
+
+    ``lock_node`` is the lock's node if it exists. It must have had no children, and its counter path must be missing.
+    """
+    epoch = yield from _reserve(attempt, session, namespace, lock_node)
+    if epoch is None:
+        return None
+    changes = (
+        Check(attempt.layout.namespace, namespace.version),
+        Delete(attempt.marker),
+        SetData(attempt.lock_path, dump(epoch=epoch), 0 if lock_node is None else lock_node.stat.version),
+    )
+    try:
+        yield from create_with_first_contender(attempt, session, epoch, changes)
+    except (*LOST_RACE, ConnectionLost):
+        return None
+    return CachedLock(namespace, epoch, older_epochs_empty=True)
+
+
+def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_node: Node | None) -> Steps[int | None]:
+    """Create the marker, under a new placeholder unless the lock's node exists, and then select the epoch."""
+    layout, lock, shared = attempt.layout, attempt.lock_path, namespace.shared
     if shared is None or not may_share(attempt):
         return None
     yield WaitConnected()
     attempt.reserve_quota(shared.epoch)
-    attempt.marker = marker_path(attempt.lock_path, attempt.guid)
-    lock = Create(attempt.lock_path, PLACEHOLDER, container=attempt.temporary)
-    placeholder = Multi((lock, Create(attempt.marker, ephemeral=True)))
-    created, locks, node = (yield from send(placeholder, Exists(layout.locks), Get(layout.epoch))).results
-    if isinstance(created, NodeExists):
+    attempt.marker = marker_path(lock, attempt.guid)
+    placeholder = [Create(lock, PLACEHOLDER, container=attempt.temporary)] if lock_node is None else []
+    reservation = Multi((*placeholder, Create(attempt.marker, ephemeral=True)))
+    reread = [] if lock_node is None else [Get(lock)]
+    created, locks, node, *again = (
+        yield from send(reservation, Exists(layout.locks), Get(layout.epoch), *reread)
+    ).results
+    if isinstance(created, NodeExists) and placeholder:
         attempt.marker = ""
         return None
-    if not isinstance(created, ConnectionLost | NoNode):
+    if not isinstance(created, ConnectionLost | NoNode | NodeExists):
         unwrap(created)
-    if created is None and isinstance(node, Node):
+    # A recreated lock can have the same version, and an open counter path.
+    is_same = lock_node is None or (isinstance(again[0], Node) and again[0].stat.czxid == lock_node.stat.czxid)
+    if created is None and isinstance(node, Node) and is_same:
         issued = load_epoch(layout.epoch, node.data)
-        if shared.deletions is None or deletions(locks) != shared.deletions or shared.epoch > issued:
-            # Earlier locks of this name were deleted before the placeholder existed, so none had an epoch above
-            # `issued`.
+        former = 0 if lock_node is None else load_lock_epoch(lock, lock_node.data)
+        if shared.deletions is None or deletions(locks) != shared.deletions or not former < shared.epoch <= issued:
+            # This name's earlier epochs were all opened before the marker existed, so none is above `issued`.
             is_contended = issued > shared.epoch  # without contention, the plain compare-and-set is faster
             shared = yield from _issue(layout, locks, node)
             namespace.shared = shared if is_contended else None
         if shared is not None and session.is_unbroken(namespace.seal):
-            return CachedLock(namespace, shared.epoch, older_epochs_empty=True)
+            return shared.epoch
     namespace.shared = None
     yield from remove_marker(attempt)
     return None
-
-
-def opening(attempt: Attempt, facts: CachedLock) -> tuple[Check, Delete, SetData]:
-    """Return the operations that turn the placeholder from `reserve_name` into a lock, for the first contender."""
-    return (
-        Check(attempt.layout.namespace, facts.namespace.version),
-        Delete(attempt.marker),
-        SetData(attempt.lock_path, dump(epoch=facts.epoch), 0),
-    )

@@ -10,7 +10,8 @@ from kazoo.protocol.states import Callback
 
 from .._client._client import Client
 from .._core._attempt import Attempt
-from .._core._operations import BATCH, Get, NoNode, SessionLost, read, unwrap
+from .._core._lock_nodes import is_orphaned
+from .._core._operations import BATCH, Get, SessionLost, read, unwrap
 from .._errors import LockError, NotConnected
 from .._logging import get_logger
 from ._driver import Driver, leave_later
@@ -31,6 +32,7 @@ class HeldLocks(HeldLocksBase):
     def __init__(self, session: Session) -> None:
         self.session = session
         self._by_path: dict[str, Holding] = {}
+        self._by_lock: dict[str, set[Holding]] = {}  # the temporary locks whose lock node is watched too
         self._by_owner: dict[object, dict[str, tuple[Holding, ...]]] = {}  # tuples use less memory than lists
         self._unwatched: list[Holding] = []  # granted since the last call of `watch`
         self._unwatched_before: list[Holding] = []  # granted between the last two calls of `watch`
@@ -88,7 +90,7 @@ class HeldLocks(HeldLocksBase):
             lose([holding], Holding.lease_expired)
         else:
             session.keep_alive()
-            if any(attempt.connection != session.connection for attempt in attempts):
+            if any(attempt.connection != session.connection or attempt.temporary for attempt in attempts):
                 self._unwatched.append(holding)
                 session.watch_soon()
 
@@ -112,6 +114,11 @@ class HeldLocks(HeldLocksBase):
         with self.session.lock:
             for path in [path for path in holding.paths if self._by_path.get(path) is holding]:
                 del self._by_path[path]
+            for attempt in holding.attempts:
+                if (holders := self._by_lock.get(attempt.lock_path)) is not None:
+                    holders.discard(holding)
+                    if not holders:
+                        del self._by_lock[attempt.lock_path]
 
     def disown(self, attempts: Sequence[Attempt]) -> None:
         """Unregister the lock of an acquisition that was interrupted before it could return its grant."""
@@ -129,11 +136,14 @@ class HeldLocks(HeldLocksBase):
                 self._lose(holding, path)
             else:
                 self._verify_first([holding])
+        elif holders := list(self._by_lock.get(path, ())):
+            self._verify_first(holders)
 
     def session_lost(self) -> None:
         with self.session.lock:
             held = list(dict.fromkeys(self._by_path.values()))
             self._by_path.clear()
+            self._by_lock.clear()
             self._by_owner.clear()
         lose(held, Holding.session_lost)
 
@@ -187,21 +197,29 @@ class HeldLocks(HeldLocksBase):
 
     def _verify(self, holdings: Sequence[Holding]) -> None:
         """Check that the locks' nodes still exist, and renew their watches."""
-        nodes = [(holding, attempt.path, attempt.czxid) for holding in holdings for attempt in holding.attempts]
+        nodes = []
+        with self.session.lock:
+            for holding, attempt in ((each, attempt) for each in holdings for attempt in each.attempts):
+                path, czxid = attempt.path, attempt.czxid
+                if self._by_path.get(path) is holding:
+                    nodes.append((holding, path, czxid, path))
+                    if attempt.temporary:  # its lock node can be deleted before it; see `is_orphaned`
+                        self._by_lock.setdefault(attempt.lock_path, set()).add(holding)
+                        nodes.append((holding, path, czxid, attempt.lock_path))
         for start in range(0, len(nodes), BATCH):
-            batch = [node for node in nodes[start : start + BATCH] if node[1]]
+            batch = nodes[start : start + BATCH]
             try:
                 with Driver(self.session, None) as driver:
-                    found = driver.run(read(*(Get(path, watch=True) for _, path, _ in batch)))
+                    found = driver.run(read(*(Get(watched, watch=True) for *_, watched in batch)))
             except (SessionLost, NotConnected):
                 return  # the session's state listener reports this loss
-            for (holding, path, czxid), node in zip(batch, found, strict=True):
+            for (holding, path, czxid, watched), node in zip(batch, found, strict=True):
                 if self._by_path.get(path) is not holding:
                     continue  # the lock was released, or downgraded to a different node
                 if isinstance(node, LockError):
                     _log.warning("lock %r is held, but its node cannot be watched: %s", holding.lock_name, node)
-                elif isinstance(node, NoNode) or unwrap(node).stat.czxid != czxid:
-                    self._lose(holding, path)
+                elif is_orphaned(czxid, node) or (watched is path and unwrap(node).stat.czxid != czxid):
+                    self._lose(holding, watched)
 
     def _lose(self, holding: Holding, path: str) -> None:
         """Mark a lock as lost after one of its nodes was deleted, and delete its remaining nodes."""

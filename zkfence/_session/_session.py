@@ -61,7 +61,6 @@ class Session:
         self.held_locks = HeldLocksBase()
         self.pid = os.getpid()
         self.lock = threading.Lock()  # guards subscribers, held locks and jobs; held only briefly
-        self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
         self.readable_acls: tuple[object, ...] = ()  # ACLs under which this client could read its own node
         self._acls: dict[str, InheritedAcl] = {}
