@@ -194,11 +194,12 @@ class ForeignNode(LockError):
 
 
 class EpochExhausted(LockError):
-    """The namespace has issued 2**32 epochs. Use another namespace, and reuse lock names."""
+    """The namespace has issued 2**32 epochs. Replace it, as described in docs/repair.md."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(
-            f"namespace {namespace} has issued its last epoch; use another namespace, and reuse lock names"
+            f"namespace {namespace} has issued its last epoch, so it cannot open new locks. Close it and use another "
+            'namespace, as described under "Replacing a namespace" in `zkfence docs repair`'
         )
         self.namespace = namespace
 

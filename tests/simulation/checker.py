@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from zkfence._core._attempt import Attempt
 from zkfence._core._layout import (
@@ -17,7 +17,6 @@ from zkfence._core._layout import (
     counter_path,
     epochs_in,
     load_identity,
-    load_namespace_id,
     parse_node_name,
 )
 from zkfence._core._queue import Granted
@@ -48,6 +47,14 @@ class Holding:
     nodes: Sequence[tuple[str, int]]  # (path, czxid), copied because attempts reset them
 
 
+class Loss(NamedTuple):
+    """The id and the last epoch of a lost namespace, and its last transaction."""
+
+    id: str
+    epoch: int
+    zxid: int
+
+
 def is_blocked(tree: Tree, attempt: Attempt, number: int, ceiling: int, gone: Sequence[str] = ()) -> bool:
     """Return whether earlier contenders block this attempt, according to the documented rules."""
     lock = attempt.lock_path
@@ -76,12 +83,24 @@ class Checker:
         self._highest: defaultdict[tuple[str, str, str], int] = defaultdict(int)
         self._claimed: defaultdict[str, int] = defaultdict(int)  # highest accepted token per resource
         self._written: defaultdict[str, int] = defaultdict(int)
-        self._retired: dict[str, Token] = {}  # the token of each resource's last retired mark
+        self._retired: dict[str, int] = {}  # the rank of each resource's last retired mark
         self._floors: list[tuple[str, Token]] = []
         self._acknowledged: defaultdict[str, set[bytes]] = defaultdict(set)
         self._sent: set[bytes] = set()
         self._reads: defaultdict[str, set[bytes]] = defaultdict(set)
         self._rolled_back: set[bytes] = set()  # updates missing from a restored backup
+        self.loss: Loss | None = None
+        self._after_loss: set[str] = set()  # the holders whose nodes were created after it
+
+    def rank(self, token: int, holder: str) -> int:
+        """Return a number that orders grants in time, although a rebuilt namespace starts again with low tokens."""
+        return token + (2**63 if holder in self._after_loss else 0)
+
+    def awaits_repair(self, granted: Granted) -> bool:
+        """Return whether the grant is from a lock that the adoption has not raised, so that its token is unusable."""
+        loss = self.loss
+        is_adopted = loss is not None and granted.namespace_id == loss.id and granted.attempt.czxid > loss.zxid
+        return is_adopted and granted.token.epoch <= loss.epoch
 
     # --- lock invariants --------------------------------------------------------------------------------------------
 
@@ -114,6 +133,8 @@ class Checker:
         self.downgrades += before is not None
         name, token, namespace = granted.attempt.lock_name, granted.token, granted.namespace_id
         holding = Holding(worker, granted, attempts, [(each.path, each.czxid) for each in attempts])
+        if self.loss is not None and granted.attempt.czxid > self.loss.zxid:
+            self._after_loss.add(granted.attempt.guid)
         # Tokens must be unique across a semaphore's slots, because breaking a lock identifies the slot by its token.
         family = name.partition("#")[0]
         if before is None and (namespace, family, token) in self._tokens:
@@ -130,7 +151,8 @@ class Checker:
         if not all(self._is_live(*node) for node in holding.nodes):
             self.zombies += 1  # already lost when granted, so fencing must reject it
             return holding
-        if namespace != load_namespace_id("/z", self._leader.tree["/z"].data):
+        identity = load_identity("/z", self._leader.tree["/z"].data)
+        if namespace != identity.id and not (namespace in identity.former and token.epoch <= identity.floor):
             raise Violation("a grant names its namespace", f"{worker} has the id of another one")
         prefix = granted.attempt.kind.prefix
         for other in ("x-",) if prefix == "r-" else ("x-", "r-"):
@@ -213,6 +235,11 @@ class Checker:
         if not is_blocked(self._leader.tree, attempt, int(attempt.path[-10:]), self._ceiling):
             raise Violation("no wake-up is lost", f"{worker} is not blocked, but will never be woken")
 
+    def exhausted(self, worker: str) -> None:
+        """Check that the namespace that reported `EpochExhausted` was really within a few epochs of its end."""
+        if max(self._issued.values(), default=0) < 2**32 - 10:
+            raise Violation("a namespace has 2**32 epochs", f"{worker} found none")
+
     def check_left(self) -> None:
         left = [path for path, entry in self._leader.tree.items() if entry.ephemeralOwner]
         if left:
@@ -226,7 +253,7 @@ class Checker:
 
     def check_mark(self, resource: str, mark: Mark | None, data: bytes | None) -> None:
         """Check that the mark never decreases and matches the data. Called after every store step and restart."""
-        token = self._retired.get(resource, 0) if mark is None else mark.token
+        token = self._retired.get(resource, 0) if mark is None else self.rank(mark.token, mark.holder)
         if token < self._claimed[resource]:
             raise Violation(
                 "a mark never decreases", f"{resource} has {token}, {self._claimed[resource]} was acknowledged"
@@ -240,21 +267,22 @@ class Checker:
     def retired(self, resource: str, mark: Mark) -> None:
         """Record a retired mark. Requests that the mark would have rejected must still be rejected."""
         self.retirements += 1
-        self._retired[resource] = mark.token
+        self._retired[resource] = self.rank(mark.token, mark.holder)
 
     def accepted(self, request: Request, data: bytes | None) -> None:
         """Check a request that the store applied. ``data`` is the resource's data afterwards."""
-        resource, token, action = request.resource, request.stamp.token, request.action
+        resource, action, dotted = request.resource, request.action, request.stamp.token.dotted
+        token = self.rank(request.stamp.token, request.stamp.holder)
         if request.claimed and token > self._claimed[resource]:
-            raise Violation("a forgotten claim is noticed", f"{action} by {token.dotted}, and {resource} knows nothing")
+            raise Violation("a forgotten claim is noticed", f"{action} by {dotted}, and {resource} knows nothing")
         if token < self._written[resource]:
-            raise Violation("a stale request is rejected", f"{action} by {token.dotted} after a newer write")
+            raise Violation("a stale request is rejected", f"{action} by {dotted} after a newer write")
         if action is Action.READ:
             return
         if token < self._claimed[resource] and request.stamp.op is not None:
             raise Violation(
                 "an older token never writes",
-                f"{token.dotted} changed {resource} after a claim by {self._claimed[resource]}",
+                f"{dotted} changed {resource} after a claim by {self._claimed[resource]}",
             )
         self._claimed[resource] = max(self._claimed[resource], token)
         if action not in CLAIMS:
@@ -294,14 +322,15 @@ class Checker:
         """Check that the store had a valid reason to reject the request."""
         self.refusals += 1
         stamp = request.stamp
+        token = self.rank(stamp.token, stamp.holder)
         if isinstance(error, WrongNamespace):
             return
-        if isinstance(error, StaleToken) and self._claimed[request.resource] > stamp.token:
+        if isinstance(error, StaleToken) and self._claimed[request.resource] > token:
             return
         is_valid = any(each.granted.attempt.guid == stamp.holder for each in self._live_holdings())
         if isinstance(error, StaleToken) and error.floor is not None and not is_valid:
             return
-        if isinstance(error, MarkCorrupt) and request.claimed and self._claimed[request.resource] < stamp.token:
+        if isinstance(error, MarkCorrupt) and request.claimed and self._claimed[request.resource] < token:
             return
         raise Violation("every rejection is justified", f"{worker} with {stamp.token.dotted}: {error}")
 

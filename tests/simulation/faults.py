@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 from zkfence._core import _operations as core
 from zkfence._core._floor import find_floor
-from zkfence._core._layout import dump, load_identity, parse_node_name
-from zkfence._core._repair import list_lock_nodes
+from zkfence._core._layout import EPOCHS, dump, load_identity, parse_node_name
+from zkfence._core._repair import list_lock_nodes, raise_floor
 from zkfence._core._tidy import remove_idle
-from zkfence._errors import NamespaceDamaged, RepairRefused
-from zkfence_receivers.words import Token
+from zkfence._errors import EpochExhausted, NamespaceDamaged, RepairRefused
 
+from .checker import Loss
 from .task import Steps, Task
 from .worker import LAYOUT
 
@@ -137,12 +137,31 @@ class Faults:
         """Raise the epoch by 100 like `zkfence epoch raise`, but without closing the existing counter paths."""
         leader = self._world.leader
         epoch = leader.tree.get(LAYOUT.epoch)
-        if epoch is not None:
+        if epoch is not None and int(epoch.data) + 100 < EPOCHS:
             floor = int(epoch.data) + 100
             identity = replace(load_identity(LAYOUT.namespace, leader.tree[LAYOUT.namespace].data), floor=floor)
             name = core.SetData(LAYOUT.namespace, identity.to_data())
             leader.write(core.Multi((name, core.SetData(LAYOUT.epoch, b"%d" % floor))), 0)
             self._world.follow()
+
+    def lose_ensemble(self, task: Task) -> None:
+        """Delete the namespace once. The workers recreate it with an interim id, and with lower epochs."""
+        world, tree = self._world, self._world.leader.tree
+        if world.checker.loss is None and LAYOUT.epoch in tree:
+            identity = load_identity(LAYOUT.namespace, tree[LAYOUT.namespace].data)
+            world.checker.loss = Loss(identity.id, int(tree[LAYOUT.epoch].data), world.leader.zxid)
+            self.delete_namespace(task)
+
+    def adopt(self, task: Task) -> None:
+        """Adopt the lost id like `zkfence namespace adopt`, but leave the existing locks, as if they were busy."""
+        if (loss := self._world.checker.loss) is not None:
+            adopter = Task(task.client, "adopter")
+            adopter.steps = self._adopting(loss)
+            adopter.wake()
+
+    def _adopting(self, loss: Loss) -> Steps:
+        with suppress(core.SessionLost, NamespaceDamaged, RepairRefused, EpochExhausted):
+            yield from raise_floor(LAYOUT, loss.epoch, loss.id, force=True)
 
     def tidy(self, task: Task) -> None:
         """Remove idle locks, using this worker's connection."""
@@ -165,11 +184,17 @@ class Faults:
         store = self._world.store
         with suppress(core.SessionLost, NamespaceDamaged, RepairRefused):
             found = yield from find_floor(LAYOUT, names, lambda done, total: None)
-            prefix, floor = f"{found.namespace_id}/{names}", Token.of(found.epoch, 0)
-            yield core.Backoff(0)
-            store.raise_floor(prefix, floor)
-            while self._rng.happens(0.9) and store.retire_one(prefix, floor):  # simulate an interrupted retirement
+            loss = self._world.checker.loss
+            if loss is not None and found.identity.id != loss.id:
+                return  # `retire_marks` waits for the adoption
+            floors = found.by_id()
+            for each, floor in floors.items():
                 yield core.Backoff(0)
+                store.raise_floor(f"{each}/{names}", floor)
+            for each in found.retirable_ids:
+                # The retirement may be interrupted.
+                while self._rng.happens(0.9) and store.retire_one(f"{each}/{names}", floors[each]):
+                    yield core.Backoff(0)
 
     def _delete(self, paths: list[str]) -> None:
         if paths:

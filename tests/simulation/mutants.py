@@ -22,6 +22,8 @@ from zkfence._core import (
     _epochs,
     _first_contender,
     _floor,
+    _layout,
+    _namespace,
     _queue,
     _release,
     _shared_epoch,
@@ -102,7 +104,7 @@ MUTANTS: Final = (
                 "Get(self._layout.epoch), Get(self._lock)": "Get(self._lock), Get(self._layout.epoch)",
                 "epoch_node, lock_node, *proof =": "lock_node, epoch_node, *proof =",
             },
-            _epochs._EpochLookup._roll: {"lock_node.stat.version": "-1"},
+            _epochs._EpochLookup._swap: {"lock_node.stat.version": "-1"},
         },
     ),
     Mutant(
@@ -144,13 +146,13 @@ MUTANTS: Final = (
     Mutant(
         "a lock that is made again begins with epoch 1",
         {
-            _epochs._EpochLookup._create_lock: {"self._next_epoch(issued)": "1"},
-            _epochs._EpochLookup._use_or_roll: {"if facts.epoch > issued": "if False"},
+            _epochs._EpochLookup._swap: {"max(issued, self._occupied) + 1": "1 if lock_node is None else issued + 1"},
+            _epochs._EpochLookup._use_or_open: {"if facts.epoch > issued": "if False"},
         },
     ),
     Mutant(
         "computes an epoch without a look at the namespace",
-        {_epochs._predict_epoch: {"unwrap(namespace).stat.version": "-1"}},
+        {_epochs._EpochLookup._swap: {"namespace.version": "-1"}},
     ),
     Mutant(
         "goes on where the counter stands still",
@@ -162,7 +164,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a namespace that is made again has its old id",
-        {_epochs.find_namespace: {"dump(id=fresh_id())": 'dump(id="id0")'}},
+        {_namespace.find_namespace: {"dump(id=fresh_id())": 'dump(id="id0")'}},
     ),
     Mutant(
         "becomes a reader in two steps",
@@ -262,14 +264,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shared epoch: deletions are ignored",
-        {_shared_epoch.reserve_name: {" or deletions(locks) != shared.deletions": ""}},
+        {_shared_epoch._reserve: {" or deletions(locks) != shared.deletions": ""}},
     ),
     Mutant(
         "shared epoch: deletions are counted too early",
         {
-            _shared_epoch.reserve_name: {
-                "placeholder, Exists(layout.locks)": "Exists(layout.locks), placeholder",
-                "created, locks, node =": "locks, created, node =",
+            _shared_epoch._reserve: {
+                "reservation, Exists(layout.locks)": "Exists(layout.locks), reservation",
+                "created, locks, node,": "locks, created, node,",
             }
         },
     ),
@@ -277,7 +279,7 @@ MUTANTS: Final = (
         "shared epoch: /epoch is read before the deletions",
         {
             _shared_epoch.share_epoch: {
-                "locks, node, opened": "node, locks, opened",
+                "locks, node, current": "node, locks, current",
                 "Exists(layout.locks), Get(layout.epoch)": "Get(layout.epoch), Exists(layout.locks)",
             }
         },
@@ -289,17 +291,22 @@ MUTANTS: Final = (
     Mutant(
         "shared epoch: it is renewed from a read before the placeholder",
         {
-            _shared_epoch.reserve_name: {
-                "placeholder, Exists(layout.locks), Get(layout.epoch)": (
-                    "Get(layout.epoch), placeholder, Exists(layout.locks)"
+            _shared_epoch._reserve: {
+                "reservation, Exists(layout.locks), Get(layout.epoch)": (
+                    "Get(layout.epoch), reservation, Exists(layout.locks)"
                 ),
-                "created, locks, node =": "node, created, locks =",
+                "created, locks, node,": "node, created, locks,",
             }
         },
     ),
     Mutant(
         "temporary: the counter path is created without a contender",
-        {_epochs._EpochLookup._open_counter: {"attempt.temporary and not attempt.path": "False"}},
+        {
+            _epochs._EpochLookup._swap: {
+                "if attempt.path:": "if True:",
+                "Delete(attempt.path), *": "*[Delete(attempt.path)][: bool(attempt.path)], *",
+            }
+        },
     ),
     Mutant(
         "temporary: a lost opening is taken for a failed one",
@@ -307,11 +314,35 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shared epoch: a repair is ignored",
-        {_shared_epoch.opening: {"facts.namespace.version": "-1"}},
+        {_shared_epoch.open_shared: {"namespace.version": "-1"}},
     ),
     Mutant(
         "shared epoch: a placeholder that was rolled is opened",
-        {_shared_epoch.opening: {"facts.epoch), 0)": "facts.epoch), -1)"}},
+        {_shared_epoch.open_shared: {"0 if lock_node is None": "-1 if lock_node is None"}},
+    ),
+    Mutant(
+        "shared epoch: a lock that was rolled is reopened",
+        {_shared_epoch.open_shared: {"lock_node.stat.version": "-1"}},
+    ),
+    Mutant(
+        "shared epoch: a lock is reopened in an epoch that it had before",
+        {_shared_epoch._reserve: {"former < shared.epoch": "shared.epoch"}},
+    ),
+    Mutant(
+        "shared epoch: a recreated lock is reopened",
+        {_shared_epoch._reserve: {" and is_same:": ":"}},
+    ),
+    Mutant(
+        "aged: deletions are counted with a saturated cversion",
+        {_shared_epoch.deletions: {" or locks.cversion < 0": ""}},
+    ),
+    Mutant(
+        "aged: a negative version means that no epoch is left",
+        {_layout.epochs_left: {"(-1 - version) % 2**32": "2**31 - 1 - version if version >= 0 else 0"}},
+    ),
+    Mutant(
+        "aged: /epoch is set with the version -1",
+        {_layout.epochs_left: {"(-1 - version) % 2**32": "EPOCHS"}},
     ),
     Mutant(
         "shared epoch: the marker stays behind",
@@ -324,7 +355,7 @@ MUTANTS: Final = (
     Mutant(
         "shared epoch: a recreated lock is opened",
         {
-            _shared_epoch.opening: {"Delete(attempt.marker),": ""},
+            _shared_epoch.open_shared: {"Delete(attempt.marker),": ""},
             _first_contender.create_with_first_contender: {'attempt.marker = ""': "yield from remove_marker(attempt)"},
         },
     ),
@@ -332,8 +363,8 @@ MUTANTS: Final = (
         "floor: a mark is deleted before the floor is raised",
         {
             Faults._retiring: {
-                "yield core.Backoff(0)\n        store.raise_floor": (
-                    "store.retire_one(prefix, floor); yield core.Backoff(6); store.raise_floor"
+                "store.raise_floor": (
+                    'store.retire_one(f"{each}/{names}", floor); yield core.Backoff(6); store.raise_floor'
                 )
             }
         },
@@ -364,7 +395,15 @@ MUTANTS: Final = (
     ),
     Mutant(
         "floor: it is above the next epoch",
-        {_floor.find_floor: {".data) + 1,": ".data) + 2,"}},
+        {_floor.find_floor: {"last + 1": "last + 2"}},
+    ),
+    Mutant(
+        "floor: a former id's marks are deleted before the floor has passed the adoption",
+        {vars(_floor.Floor)["retirable_ids"].fget: {"self.epoch > self.identity.floor": "True"}},
+    ),
+    Mutant(
+        "floor: a former id is closed while it has holders",
+        {_floor.Floor.by_id: {"min(self.epoch, self.identity.floor + 1)": "self.identity.floor + 1"}},
     ),
     Mutant(
         "tokens are compared as floats",

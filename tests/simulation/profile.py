@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from zkfence._core._kinds import EXCLUSIVE, READ, Kind, semaphore
 
-from .zookeeper import END
+from .zookeeper import END, SATURATED
 
 _WRITE_EVENTS: Final = ("create", "delete", "multi")  # writes committed by the leader
 _STORE_EVENTS: Final = ("claim", "read", "write")  # requests applied by the store
@@ -80,15 +80,28 @@ class Profile:
     names: str = ""  # one-letter lock names that each acquisition picks from
     temporary: float = 0.0  # probability that a non-legacy acquisition creates container nodes
     retires: bool = False  # whether the store's marks can be retired
+    first_version: int = 0  # the initial version of /epoch
+    first_cversion: int = 0  # the initial cversion of /locks
 
 
 def draw(random: Random, seed: int) -> Profile:
-    """Draw the profile for a seed. Every sixth seed retires marks, and every fifth has temporary locks."""
+    """Draw a seed's profile. Every sixth seed retires marks, every fifth has temporary locks, every seventh is aged."""
     if seed % 6 == 5:
-        profile = replace(_random_profile(random), retires=True, **random.choice((_floors, _retired))(random))
+        theme = random.choice((_floors, _retired, _rebuilt))
+        profile = replace(_random_profile(random), retires=True, **theme(random))
     else:
         profile = _themed(random)
+    if seed % 7 == 6:
+        profile = _aged(random, profile)
     return _temporary(random, profile) if seed % 5 == 4 else profile
+
+
+def _aged(random: Random, profile: Profile) -> Profile:
+    """Start just before the version of /epoch wraps around, before it reaches -1, or before the last epoch."""
+    left = random.randint(1, 4)
+    epoch, version = random.choice(((2**31 - left, 2**31 - left), (2**32 - 9, -1 - left), (2**32 - 1 - left, 7)))
+    cversion = random.choice((2**31 - 2 * left, SATURATED))
+    return replace(profile, first_epoch=epoch, first_version=version, first_cversion=cversion)
 
 
 def _temporary(random: Random, profile: Profile) -> Profile:
@@ -406,6 +419,24 @@ def _retired(random: Random) -> dict[str, Any]:
             *_faults(random, ("freeze_and_expire", "freeze_and_expire", fault_kinds), (*_STORE_EVENTS, "grant"), 4, 6),
             *_faults(random, ("tidy", "delete_lock"), ("delete", "write"), 8, 6),
             *_faults(random, ["retire"], ("delete", "multi", "write"), 10, 8),
+        ],
+    }
+
+
+def _rebuilt(random: Random) -> dict[str, Any]:
+    """Return a theme in which workers use an interim id between the loss of the ensemble and the adoption."""
+    lost_at = random.randint(1, 2)
+    return {
+        **_retired(random),
+        "kinds": [EXCLUSIVE],
+        "first_epoch": random.choice((1, 20)),
+        "long_hold_rate": 0.0,
+        "faults": [
+            Fault("freeze", "grant", lost_at, 0),
+            Fault("lose_ensemble", "grant", lost_at, 0),
+            *_faults(random, ["adopt"], ("write", "claim", "grant"), 4, 5),
+            *_faults(random, ("tidy", "delete_lock", "freeze_and_expire"), ("delete", "write", "grant"), 4, 8),
+            *_faults(random, ["retire"], ("delete", "multi", "grant"), 10, 8),
         ],
     }
 

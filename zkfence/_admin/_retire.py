@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+import glob
+import logging
+import shlex
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Final
 
 from kazoo.client import KazooClient
 
 from zkfence_receivers import Receiver
-from zkfence_receivers.words import InvalidName, Token, check_name
+from zkfence_receivers.words import MAX_TOKEN, InvalidName, Token, check_name
 
 from .._config._settings import namespace_of
-from .._core._floor import find_floor
+from .._core._floor import Floor, find_floor
 from .._core._layout import Layout
+from .._errors import RepairRefused
 from .._locks._lock import run_steps
 from .._session._session import Session
-from ._repair import name_of
+from ._repair import audit, name_of
+
+_log: Final = logging.getLogger("zkfence")
+_STALL_AGE: Final = 300  # seconds; by default, ZooKeeper removes an idle temporary lock's counter path within 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +35,8 @@ class Retirement:
     retired: int
     oldest_lock: str | None
     oldest_lock_in_use: bool
+    oldest_lock_age: float | None = field(default=None, compare=False)
+    warning: str | None = field(default=None, compare=False)
 
 
 def retire_marks(
@@ -36,6 +47,8 @@ def retire_marks(
     namespace: str | None = None,
     all_upgraded: bool = False,
     dry_run: bool = False,
+    close: bool = False,
+    force: bool = False,
 ) -> Retirement:
     """Delete the marks that ``store`` keeps for finished locks whose names start with ``prefix``.
 
@@ -43,10 +56,12 @@ def retire_marks(
     then on, a resource without a mark rejects every token below it. Marks below the floor are then deleted in small
     batches, unless their resource has data. Workers can keep running, and it is safe to interrupt and to repeat.
 
-    A retired resource is no longer bound to its lock, and rejects the delegates of grants that were released.
+    A retired resource is no longer bound to its lock, and rejects the delegates of grants that were released. The marks
+    of the ids that the namespace had before ``zkfence namespace adopt`` are retired too.
 
     The result has the ``floor``, the number of marks ``retired``, and the name of the ``oldest_lock``, or ``None``. The
-    floor cannot pass that lock until ZooKeeper has removed it; ``oldest_lock_in_use`` tells whether it has contenders.
+    floor cannot pass that lock until ZooKeeper has removed it; ``oldest_lock_in_use`` tells whether it has contenders,
+    and ``oldest_lock_age`` is in seconds. If retirement is stalled, ``warning`` has the remedy, which is also logged.
 
     :param store: A blocking PostgreSQL, MySQL, SQLite, Redis or memory receiver. Others raise `ReceiverError`.
     :param prefix: The start of the lock names, not a pattern. An empty prefix selects all locks of the namespace.
@@ -54,10 +69,16 @@ def retire_marks(
     :param all_upgraded: Confirms that every client of the store checks floors. Redis requires it, because an older
         client would accept a stale write.
     :param dry_run: Change nothing, and estimate the result.
+    :param close: Permanently reject every token of this namespace for the prefix, so that another namespace can take
+        over its resources. The namespace must have used up its epochs, and have no lock with the prefix.
+    :param force: Confirms, for the first run, that another namespace with this prefix guards different resources.
 
-    Raises `NotConnected`, `AccessDenied`, `RepairRefused` if the namespace does not exist, and the store's errors.
+    Raises `NotConnected`, `AccessDenied`, `RepairRefused` if the namespace does not exist or cannot be closed, and the
+    store's errors.
     """
-    return retire(client, store, prefix, namespace=namespace, all_upgraded=all_upgraded, dry_run=dry_run)
+    return retire(
+        client, store, prefix, namespace=namespace, all_upgraded=all_upgraded, dry_run=dry_run, close=close, force=force
+    )
 
 
 def retire(
@@ -68,6 +89,8 @@ def retire(
     namespace: str | None = None,
     all_upgraded: bool,
     dry_run: bool,
+    close: bool,
+    force: bool,
     on_locks: Callable[[int, int], object] = lambda done, total: None,
     on_marks: Callable[[int], object] = lambda done: None,
 ) -> Retirement:
@@ -84,17 +107,78 @@ def retire(
     session, layout = Session.of(client), Layout(namespace_of(client, namespace))
     session.check_usable("")
     found = run_steps(session, find_floor, layout, prefix, on_locks, estimate=dry_run)
-    stored_prefix, floor = f"{found.namespace_id}/{prefix}", Token.of(found.epoch, 0)
-    if dry_run:
-        floor = max(floor, store._floors().get(stored_prefix, floor))
-        retired = store._count_retirable(stored_prefix, floor)
-    else:
-        floor = store._raise_floor(stored_prefix, floor, all_upgraded=all_upgraded)
-        retired = 0
-        for count in store._retire(stored_prefix):
-            retired += count
-            on_marks(retired)
-    return Retirement(floor, retired, name_of(found.lock) if found.lock else None, found.is_in_use)
+    if close:
+        _check_closable(client, layout, prefix, found)
+    floors = {f"{each}/{prefix}": floor for each, floor in found.by_id(close=close).items()}
+    own, stored = f"{found.identity.id}/{prefix}", store._floors()
+    retirable = floors.keys() if close else [f"{each}/{prefix}" for each in found.retirable_ids]
+    name = name_of(found.lock) if found.lock else None
+    is_in_use = found.counter is not None and found.counter.numChildren > 0
+    age = None if found.counter is None else max(0.0, round(time.time() - found.counter.ctime / 1000, 1))
+    warning = None if force or close or own in stored else _find_predecessor(store, stored.keys() - floors, prefix)
+    retired = 0
+    if warning is None:
+        for each, floor in floors.items():
+            floors[each] = (
+                max(floor, stored.get(each, floor))
+                if dry_run
+                else store._raise_floor(each, floor, all_upgraded=all_upgraded)
+            )
+        if close and not dry_run:
+            audit("namespace %s, id %s, was closed for the prefix %r", layout.namespace, found.identity.id, prefix)
+        for each in retirable:
+            for count in [store._count_retirable(each, floors[each])] if dry_run else store._retire(each):
+                on_marks(retired := retired + count)
+        if name is not None and age is not None and age >= _STALL_AGE:
+            advice = advice_for(client, layout.namespace, name, is_in_use=is_in_use)
+            warning = f"retirement is stalled: lock {name!r} was opened {age / 60:,.0f} minutes ago and {advice}"
+    if warning is not None:
+        _log.warning("%s", warning)
+    return Retirement(floors[own], retired, name, is_in_use, age, warning)
+
+
+def advice_for(client: KazooClient, namespace: str, lock_name: str, *, is_in_use: bool) -> str:
+    """Return the remedy for a lock that holds the floor back, as the predicate of a sentence."""
+    if is_in_use:
+        return "is in use. If it is never idle, keep its name outside the prefix"
+    command = _tidy_command(client, namespace, glob.escape(lock_name))
+    return f"is idle. Unless it is temporary, remove it with `{command}`"
+
+
+def _tidy_command(client: KazooClient, namespace: str, pattern: str) -> str:
+    hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in sorted(client.hosts))
+    place = shlex.join(("--zk", hosts + (client.chroot or ""), "--namespace", namespace))
+    return f"zkfence locks tidy --idle 0 {place} -- {shlex.quote(pattern)}"
+
+
+def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Floor) -> None:
+    if found.epochs_left > 1:  # `epoch raise` always leaves one
+        raise RepairRefused(
+            f"namespace {layout.namespace} has {found.epochs_left:,} epochs left, and closing it cannot be undone, so "
+            "nothing was changed. Check the namespace. To replace it, see `zkfence docs repair`"
+        )
+    if found.lock:
+        raise RepairRefused(
+            f"lock {name_of(found.lock)!r} can still be acquired, so nothing was changed. Stop the workers, and run "
+            f"`{_tidy_command(client, layout.namespace, glob.escape(prefix) + '*')}`"
+        )
+
+
+def _find_predecessor(store: Receiver, others: Iterable[str], prefix: str) -> str | None:
+    """Return a warning if one of the floors in ``others`` shows that an unclosed namespace uses the same lock names.
+
+    After a lost ensemble, only the new marks reject the old stamps, so they must stay until the adoption.
+    """
+    for other in sorted(others):
+        other_id, _, names = other.partition("/")
+        if names == prefix and store._count_retirable(other, Token(MAX_TOKEN)):
+            return (
+                f"no mark was retired, because the store has a floor and marks of namespace id {other_id} for this "
+                "prefix, and its stale holders could then write. If ZooKeeper was rebuilt or the namespace replaced, "
+                "follow `zkfence docs repair`. If the two namespaces guard different resources, pass --force "
+                "(force=True) once"
+            )
+    return None
 
 
 def check_prefix(prefix: str) -> None:

@@ -5,14 +5,15 @@ The proof is in docs/internals/protocol.md, "Retiring marks". The floor of a rep
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from zkfence_receivers.words import encode_component
+from zkfence_receivers.words import MAX_TOKEN, Token, encode_component
 
 from .._errors import NamespaceDamaged, RepairRefused
-from ._layout import EPOCHS, Layout, counter_path, epochs_in, load_epoch, load_namespace_id
+from ._layout import EPOCHS, Identity, Layout, counter_path, epochs_in, epochs_left, load_epoch, load_identity
+from ._lock_nodes import list_locks
 from ._operations import (
     BATCH,
     Children,
@@ -24,6 +25,7 @@ from ._operations import (
     Multi,
     NoNode,
     NotEmpty,
+    Stat,
     Steps,
     Sync,
     read,
@@ -35,10 +37,29 @@ from ._operations import (
 class Floor(NamedTuple):
     """The result of `find_floor`. ``lock`` is the path of a lock that limits ``epoch``, or empty if none does."""
 
-    namespace_id: str
+    identity: Identity
     epoch: int
+    epochs_left: int
     lock: str = ""
-    is_in_use: bool = False
+    counter: Stat | None = None  # that lock's oldest counter path, unless it has been deleted since
+
+    def by_id(self, *, close: bool = False) -> dict[str, Token]:
+        """Return the floor for each id of the namespace, in the order to store them, before any mark is deleted.
+
+        A former id issued nothing after the adoption, so its floor stops there. Unlike the maximum, which ``close``
+        selects, such a floor can be repaired if the adoption was a mistake.
+        """
+        current = self.identity.id
+        epochs = {each: min(self.epoch, self.identity.floor + 1) for each in self.identity.former if each != current}
+        epochs[current] = self.epoch
+        return {each: Token(MAX_TOKEN) if close else Token.of(epoch, 0) for each, epoch in epochs.items()}
+
+    @property
+    def retirable_ids(self) -> Collection[str]:
+        """The ids whose marks may be deleted. Until the floor has passed the adoption, the marks of former ids are all
+        that rejects the stamps of a lost ensemble.
+        """
+        return self.by_id().keys() if self.epoch > self.identity.floor else (self.identity.id,)
 
 
 def find_floor(
@@ -59,14 +80,15 @@ def find_floor(
             )
         if isinstance(issued, NoNode):
             raise NamespaceDamaged(layout.epoch, "the namespace exists, but this node is missing")
-        next_epoch = min(load_epoch(layout.epoch, unwrap(issued).data) + 1, EPOCHS - 1)
-        floor = Floor(load_namespace_id(layout.namespace, unwrap(before).data), next_epoch)
+        last = load_epoch(layout.epoch, unwrap(issued).data)
+        identity = load_identity(layout.namespace, unwrap(before).data)
+        floor = Floor(identity, last + 1, epochs_left(last, issued.stat.version))
         if not estimate:
             yield from _end_shared_epochs(layout)
         names = yield from _names(layout, prefix)
         for start in range(0, len(names), BATCH):
             locks = [f"{layout.locks}/{name}" for name in names[start : start + BATCH]]
-            listings = yield from read(*map(Children, locks))
+            listings = yield from list_locks(locks)
             for lock, listing in zip(locks, listings, strict=True):
                 children = _children(listing)
                 if children and not epochs_in(children) and not estimate:
@@ -77,10 +99,10 @@ def find_floor(
             on_progress(start + len(locks), len(names))
         if floor.lock:
             (counter,) = yield from read(Exists(counter_path(floor.lock, floor.epoch)))
-            floor = floor._replace(is_in_use=not isinstance(counter, Exception) and counter.numChildren > 0)
+            floor = floor._replace(counter=None if isinstance(counter, Exception) else counter)
         (after,) = yield from read(Get(layout.namespace))
         if not isinstance(after, NoNode) and (unwrap(after).stat.czxid, after.data) == (before.stat.czxid, before.data):
-            return floor
+            return floor._replace(epoch=min(floor.epoch, EPOCHS - 1))
 
 
 def _end_shared_epochs(layout: Layout) -> Steps[None]:
@@ -112,7 +134,7 @@ def _cancel_creation(lock: str, children: Sequence[str]) -> Steps[Sequence[str]]
                 with suppress(NoNode, NotEmpty):
                     yield from send_one(Delete(f"{lock}/{marker}"))
                 break
-    (listing,) = yield from read(Children(lock))
+    (listing,) = yield from list_locks([lock])
     return _children(listing)
 
 

@@ -76,7 +76,7 @@ def adopt_namespace(
     fix its configuration instead.
 
     Run it before starting the workers: resources first claimed under the new ensemble's original id reject them
-    afterwards.
+    afterwards, until `zkfence receiver retire` has removed their marks.
     """
     _RepairCommand(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
@@ -127,7 +127,8 @@ class _RepairCommand:
             self._echo(f"  id         {planned.former_id}  ->  {planned.namespace_id}")
             self._echo("             The old ensemble must be permanently down and its workers stopped. Two running")
             self._echo("             ensembles with the same id grant each lock twice.")
-            self._echo(f"             Resources first claimed under {planned.former_id} will reject new claims.")
+            self._echo(f"             Resources first claimed under {planned.former_id} reject new claims until")
+            self._echo("             `zkfence receiver retire` removes their marks; see `zkfence docs repair`.")
         self._echo(f"  last epoch {planned.former_epoch or 0}  ->  {planned.epoch}")
         self._echo(f"  locks      {planned.locks}, of which {planned.retired} can be raised immediately,")
         self._echo(f"             {len(planned.remaining)} in use, to be raised when they are free")

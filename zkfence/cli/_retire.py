@@ -25,6 +25,12 @@ AllUpgraded = Annotated[
         help="Confirm that every client of the store checks floors. Redis requires it: older ones accept stale writes.",
     ),
 ]
+Close = Annotated[
+    bool, typer.Option("--close", help="Permanently reject all tokens of this exhausted namespace, to replace it.")
+]
+Force = Annotated[
+    bool, typer.Option("--force", help="Confirm that another namespace with this prefix guards different resources.")
+]
 
 
 @with_config
@@ -33,6 +39,8 @@ def retire(
     lock_prefix: LockPrefix,
     config: Config,
     all_upgraded: AllUpgraded = False,
+    close: Close = False,
+    force: Force = False,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
@@ -42,7 +50,7 @@ def retire(
     data are kept. It is safe to interrupt, to repeat, and to run while workers are active. It supports PostgreSQL,
     MySQL, SQLite and Redis.
 
-    Exit status: 0 on success, 1 if it is rejected or fails, 2 for invalid arguments.
+    Exit status: 0 on success, even with a warning; 1 if it is rejected or fails; 2 for invalid arguments.
     """
     try:
         _retire.check_prefix(lock_prefix)
@@ -59,6 +67,8 @@ def retire(
                 lock_prefix,
                 all_upgraded=all_upgraded,
                 dry_run=dry_run,
+                close=close,
+                force=force,
                 on_locks=update,
                 on_marks=lambda count: update(count, None, "retiring marks"),
             )
@@ -66,12 +76,11 @@ def retire(
     output.print_json(asdict(done) | {"floor": str(done.floor), "dry_run": dry_run})
     output.echo(f"floor    {done.floor.dotted} for locks that start with {lock_prefix!r}, in {where}")
     output.echo(f"marks    {done.retired:,} {'can be retired' if dry_run else 'retired'}")
-    if done.oldest_lock is not None:
-        state = (
-            "is in use. If it is never idle, keep its name outside the prefix"
-            if done.oldest_lock_in_use
-            else "is idle. Unless it is temporary, remove it with `zkfence locks tidy`"
-        )
-        output.echo(f"oldest   lock {done.oldest_lock!r} holds the floor back and {state}")
+    if done.warning is not None:
+        output.echo(f"WARNING  {done.warning}")
+    elif done.oldest_lock is not None:
+        advice = _retire.advice_for(client, config.namespace, done.oldest_lock, is_in_use=done.oldest_lock_in_use)
+        age = f"{done.oldest_lock_age or 0:.0f} s old"
+        output.echo(f"oldest   {age}: lock {done.oldest_lock!r} holds the floor back and {advice}")
     if dry_run:
         output.echo("Dry run. No changes were made.")

@@ -204,8 +204,9 @@ class WrongNamespace(WrongLock):
         return (
             f"{resource!r} is guarded by lock {mark.lock!r}, but {stamp.lock!r} belongs to another ZooKeeper "
             "namespace (the id before the slash), so their tokens cannot be compared. Check for a wrong ensemble or "
-            f"namespace. {rebuilt if self.command else ''}To migrate to this ensemble, move the data to a new "
-            "directory or prefix and adopt() it there"
+            f"namespace. {rebuilt if self.command else ''}If you have already adopted an id or replaced a namespace, "
+            "`zkfence receiver retire` frees the resources without data (`zkfence docs repair`). To migrate the "
+            "others, move the data to a new directory or prefix and adopt() it there"
         )
 
 
