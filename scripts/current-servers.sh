@@ -13,6 +13,7 @@ postgres=18.6
 mysql=9.6.0
 zookeeper=3.9.6 # a minimum, because Debian unstable keeps only its latest version
 zookeeper_suite=sid
+jackson_suite=trixie # the admin server needs Jackson, and sid's is compiled for a newer Java than Debian 12 has
 
 # Install outside the checkout: PostgreSQL and MySQL run as a non-root user, who may have no access to root's home.
 servers=${ZKFENCE_CURRENT_SERVERS:-/var/tmp/zkfence-servers-$(id -u)}
@@ -64,7 +65,9 @@ from_debian() {
         awk '$1 ~ /^(bookworm|trixie|forky|sid|stable|testing|unstable)$/ { print $2; exit }')
     [ -n "$mirror" ] || die "apt's sources have no Debian mirror; run this on Debian 12 or later"
     mkdir -p "$target/apt/lists/partial" && cd "$target/apt" || return
-    echo "deb [signed-by=$keyring] $mirror $zookeeper_suite main" >sources.list
+    for suite in $zookeeper_suite $jackson_suite; do
+        echo "deb [signed-by=$keyring] $mirror $suite main"
+    done >sources.list
     cat >apt.conf <<END
 Dir::Etc::SourceList "$PWD/sources.list";
 Dir::Etc::SourceParts "-";
@@ -76,7 +79,7 @@ Acquire::Languages "none";
 END
     apt-get -c apt.conf update --error-on=any || return
     packages=$(apt-get -c apt.conf satisfy --simulate --no-install-recommends "libzookeeper-java (>= $zookeeper)" |
-        awk '$1 == "Inst" && $2 ~ /^lib.*-java$/ { print $2 }')
+        awk '$1 == "Inst" && $2 ~ /^lib.*-java$/ { print $2 }' | sed "s,^libjackson2-.*,&/$jackson_suite,")
     [ -n "$packages" ] || die "Debian $zookeeper_suite has no installable ZooKeeper $zookeeper or later"
     # shellcheck disable=SC2086  # word splitting is intended
     apt-get -c apt.conf download $packages || return
@@ -98,10 +101,10 @@ install "redis-$redis" from_conda_forge "redis-server==$redis"
 install "valkey-$valkey" from_conda_forge "valkey-server==$valkey"
 install "postgres-$postgres" from_conda_forge "postgresql==$postgres"
 install "mysql-$mysql" from_conda_forge "mysql-server==$mysql"
-install "zookeeper-$zookeeper" from_debian
+install "zookeeper-$zookeeper-$zookeeper_suite" from_debian
 
 # Put zookeeper.jar last, because its manifest refers to system jars that may belong to another ZooKeeper version.
-jars=$servers/zookeeper-$zookeeper/usr/share/java
+jars=$servers/zookeeper-$zookeeper-$zookeeper_suite/usr/share/java
 classpath=
 for name in zookeeper-jute slf4j-api slf4j-simple commons-cli commons-io metrics-core snappy-java servlet-api \
     jackson-annotations jackson-core jackson-databind jetty9-http jetty9-io jetty9-security jetty9-server jetty9-servlet \
