@@ -7,6 +7,7 @@ import pytest
 from tests.simulation.scenario import Scenario
 from zkfence._core import _cache
 from zkfence._core._kinds import READ, semaphore
+from zkfence._core._operations import Delete
 
 
 @pytest.fixture
@@ -76,6 +77,13 @@ def test_new_lock_takes_two_round_trips(lock):
     lock.acquire(name="first")
     assert lock.acquire().holds
     assert lock.round_trips == ["Get Get", "Multi Get"]
+
+
+def test_lock_without_counter_path_is_reopened_in_three_round_trips(lock):
+    lock.acquire().release()
+    lock.run(lambda: lock.world.leader.write(Delete("/z/locks/a/2"), 0))
+    assert lock.acquire().holds
+    assert lock.round_trips == ["Create Get", "Get Get Get", "Multi Get"]
 
 
 def test_cross_session_handoff_needs_no_read_by_next_holder(lock):

@@ -254,7 +254,7 @@ def test_lock_is_not_granted_if_node_is_deleted_while_reading_older_epochs(
     with lock as grant:
         counter = grant.path.rpartition("/")[0]
     other_zk.delete(counter)  # force a rollover, after which older epochs must be read
-    other_zk.create(f"{counter}.keep")  # unless the lock has no children
+    other_zk.create(f"{counter.rpartition('/')[0]}/0")  # they are not read if the lock has no children
     deleted: list[str] = []
 
     def delete_own_node(effect: Effect) -> None:

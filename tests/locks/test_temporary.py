@@ -192,9 +192,8 @@ def test_creation_needs_no_retry_under_concurrent_lock_churn(zk, other_zk, zkfen
         FencedLock(zk, name, **options).acquire(timeout=TIMEOUT).release()
 
 
-def test_partly_removed_lock_is_recreated_despite_epoch_contention(
-    zk, other_zk, zkfence_namespace, token, faults, wait_for_removal
-):
+def test_partly_removed_lock_is_reopened_despite_epoch_contention(zk, other_zk, zkfence_namespace, token, faults):
+    """A distant client: another one opens a lock between any two of its requests."""
     earlier = token(zk, "a", temporary=False)  # permanent, so the server keeps the lock's node
     other_zk.delete(f"{zkfence_namespace}/locks/a/{earlier.epoch}")
     names = iter(range(20))
@@ -206,10 +205,9 @@ def test_partly_removed_lock_is_recreated_despite_epoch_contention(
 
     faults.before = compete
     assert token(zk, "a") > earlier
-    wait_for_removal()
 
 
-def test_partly_removed_lock_is_recreated_without_delete_permission(zk, zkfence_namespace, token):
+def test_partly_removed_lock_is_reopened_without_delete_permission(zk, zkfence_namespace, token):
     earlier = token(zk, "a", temporary=False)
     zk.delete(f"{zkfence_namespace}/locks/a/{earlier.epoch}")
     locks = f"{zkfence_namespace}/locks"
