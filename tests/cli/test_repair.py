@@ -108,7 +108,7 @@ def test_namespace_adopt_recovers_from_wiped_zookeeper(server: RestorableZooKeep
     assert isinstance(error, WrongNamespace)
     assert error.mark is not None
     lost = error.mark.lock.partition("/")[0]
-    assert error.command == f"zkfence namespace adopt --id {lost} --above {last['b'].dotted}"
+    assert error.command == f"zkfence namespace adopt --id {lost} --above {last['b'].epoch + 1_000_000}.0"
     assert f"`{error.command}`" in str(error)
 
     result = run(error.command, answer="y\n", hosts=server.hosts)

@@ -7,28 +7,33 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 
 import pytest
 import redis.asyncio
 from kazoo.security import make_acl
+from typer.testing import CliRunner
 
 import zkfence
 from tests.cli.tools.receiver_command import run
 from tests.receivers.http.tools.http_server import serving
+from tests.tools.tiers import slow
 from zkfence import FencedLock, FencedSemaphore
-from zkfence._admin import _locks, _repair
+from zkfence._admin import _locks, _repair, _retire
 from zkfence._core._layout import PLACEHOLDER, Layout, marker_path
 from zkfence._core._shared_epoch import share_epoch
 from zkfence._locks._lock import run_steps
 from zkfence._session._session import Session
+from zkfence.cli._app import app
 from zkfence.verify import Recorder, check, read_history
 from zkfence_receivers import (
     FileReceiver,
     HttpReceiver,
     MemoryReceiver,
     Mode,
+    MySQLReceiver,
     PostgresReceiver,
     ReceiverError,
     RedisReceiver,
@@ -37,6 +42,7 @@ from zkfence_receivers import (
     Stamp,
     Token,
     TokenRegressed,
+    WrongNamespace,
     aio,
     gateway,
 )
@@ -140,6 +146,147 @@ def test_floor_above_zookeeper_epoch_is_reported_and_repaired(shop):
         shop.finish("order-2")
     _repair.repair(shop.zk, floor, namespace=shop.namespace)
     shop.finish("order-2")
+
+
+@pytest.mark.parametrize("name", ["order-7", "order-[1] it's *"])
+def test_stalled_retirement_warns_with_command_that_ends_it(
+    shop, zkfence_ensemble, tmp_path, name, monkeypatch, caplog
+):
+    shop.lock(name).acquire().release()
+    assert shop.retire().warning is None, "a young lock may be temporary"
+    monkeypatch.setattr(_retire, "_STALL_AGE", 0)
+    done = shop.retire()
+    assert 0 <= done.oldest_lock_age < 600
+    assert f"lock {name!r} was opened 0 minutes ago" in done.warning
+    assert done.warning in caplog.text
+    SqliteReceiver(path := str(tmp_path / "shop.db")).close()
+    ended = run("retire", path, "order-", "--json", "--zk", zkfence_ensemble.hosts, "--namespace", shop.namespace)
+    assert (ended.status, json.loads(ended.stdout)["warning"]) == (0, done.warning)
+    assert f"WARNING  {done.warning}" in ended.stderr
+
+    shop.lock("user-1").acquire().release()
+    assert CliRunner().invoke(app, shlex.split(done.warning.split("`")[1])[1:], input="y\n").exit_code == 0
+    assert shop.zk.get_children(f"{shop.namespace}/locks") == ["user-1"]
+    assert shop.retire().warning is None
+
+
+@pytest.fixture
+def rebuilt(shop):
+    """Return a lost ensemble's stamp for order-1, and the stamp of an interim holder that has replaced it."""
+    for number in range(5):
+        shop.finish(f"order-{number}")
+    shop.retire()
+    with shop.lock("order-1") as grant:
+        lost = grant.delegate()  # its holder is paused before the claim
+    shop.zk.delete(shop.namespace, recursive=True)
+    return lost, shop.finish("order-1")
+
+
+def adopt(shop, stamp):
+    return _repair.repair(
+        shop.zk, stamp.token, namespace=shop.namespace, namespace_id=stamp.lock.partition("/")[0], wait=0
+    )
+
+
+def assert_rejected(shop, *stamps):
+    for stamp in stamps:
+        with pytest.raises((StaleToken, WrongNamespace)):
+            shop.store.claim("order-1", stamp)
+
+
+def test_interim_marks_are_retired_only_after_floor_has_passed_adoption(shop, rebuilt):
+    lost, interim = rebuilt
+    with shop.lock("order-busy") as busy:
+        assert adopt(shop, lost).remaining
+        shop.retire()
+        assert_rejected(shop, lost)
+        shop.store.claim("order-busy", busy)
+    assert not adopt(shop, lost).remaining
+    with pytest.raises(WrongNamespace, match="receiver retire"):
+        shop.finish("order-1")
+    assert shop.retire(dry_run=True).retired == shop.retire().retired == 2
+    assert_rejected(shop, lost, interim)
+    shop.finish("order-1")
+
+
+def test_command_in_error_covers_grants_that_never_claimed(shop, zkfence_ensemble):
+    shop.finish("order-0")
+    with shop.lock("order-1") as grant:
+        lost = grant.delegate()
+    shop.zk.delete(shop.namespace, recursive=True)
+    with pytest.raises(WrongNamespace) as caught:
+        shop.finish("order-0")
+    shop.finish("order-1")
+    place = ["--zk", zkfence_ensemble.hosts, "--namespace", shop.namespace, "--yes"]
+    assert CliRunner().invoke(app, [*shlex.split(caught.value.command)[1:], *place]).exit_code == 0
+    assert shop.retire().floor.epoch > lost.token.epoch + 1000
+    assert_rejected(shop, lost)
+
+
+def test_interim_marks_are_kept_until_adoption(shop, rebuilt, caplog):
+    lost, _ = rebuilt
+    for _ in range(2):
+        done = shop.retire()
+        assert (done.retired, lost.lock.partition("/")[0] in done.warning) == (0, True)
+    assert done.warning in caplog.text
+    _repair.repair(shop.zk, Token.of(2**32 - 2, 0), namespace=shop.namespace, force=True)
+    with pytest.raises(zkfence.RepairRefused, match="no mark was retired"):
+        shop.retire(close=True)
+    assert_rejected(shop, lost)
+
+
+def test_independent_namespaces_can_share_store_and_prefix(shop, rebuilt):
+    assert shop.retire(force=True).retired == 1
+    shop.finish("order-3")
+    assert shop.retire().retired == 1
+
+
+def test_mistaken_adoption_can_be_undone_after_retirement(shop):
+    own = shop.finish("order-1")
+    adopt(shop, replace(own, lock="mistake/order-1"))
+    assert shop.retire().retired == 1
+    _repair.repair(shop.zk, own.token, namespace=shop.namespace, namespace_id=own.lock.partition("/")[0], force=True)
+    shop.retire()
+    shop.finish("order-1")
+
+
+@pytest.mark.parametrize("kind", ["memory", "sqlite", "redis", "postgres", *slow("mysql")])
+def test_closed_namespace_is_replaced(shop, kind, request, tmp_path):
+    name = f"closed_{kind}"
+    with ExitStack() as stack:
+        if kind == "sqlite":
+            shop.store = stack.enter_context(SqliteReceiver(tmp_path / "shop.db"))
+        elif kind == "redis":
+            client = stack.enter_context(request.getfixturevalue("zkfence_redis").client())
+            shop.store = RedisReceiver(client, prefix=name)
+        elif kind == "postgres":
+            dsn = request.getfixturevalue("zkfence_postgres").dsn
+            shop.store = stack.enter_context(PostgresReceiver(dsn, schema=name))
+            shop.store.migrate()
+        elif kind == "mysql":
+            server = request.getfixturevalue("zkfence_mariadb")
+            with server.connect() as connection:
+                connection.query(f"CREATE DATABASE {name}")
+            shop.store = stack.enter_context(MySQLReceiver(server.url_at(server.port, name)))
+            shop.store.migrate(routines=True)
+        first = shop.finish("order-1")
+        with pytest.raises(zkfence.RepairRefused, match="epochs left"):
+            shop.retire(close=True, all_upgraded=True)
+        _repair.repair(shop.zk, Token.of(2**32 - 2, 0), namespace=shop.namespace, force=True)
+        with shop.lock("order-1") as grant:  # in the last epoch, which no ordinary floor passes
+            shop.store.claim("order-1", last := grant.delegate())
+        with pytest.raises(zkfence.RepairRefused, match="can still be acquired"):
+            shop.retire(close=True, all_upgraded=True)
+        assert shop.store._floors() == {}
+        _locks.tidy(shop.zk, _locks.find_idle(shop.zk, 0, namespace=shop.namespace))
+        assert shop.retire(close=True, dry_run=True).retired == 1
+        assert shop.retire(close=True, all_upgraded=True).retired == 1
+        assert_rejected(shop, first, last)
+
+        shop.namespace += "-2"
+        shop.finish("order-1")
+        assert shop.retire(all_upgraded=True).retired == 1
+        assert_rejected(shop, first, last, replace(last, mode=Mode.READ))
 
 
 def test_bad_arguments_change_nothing(shop, tmp_path):

@@ -6,7 +6,7 @@ import glob
 import logging
 import shlex
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -115,7 +115,9 @@ def retire(
     name = name_of(found.lock) if found.lock else None
     is_in_use = found.counter is not None and found.counter.numChildren > 0
     age = None if found.counter is None else max(0.0, round(time.time() - found.counter.ctime / 1000, 1))
-    warning = None if force or close or own in stored else _find_predecessor(store, stored.keys() - floors, prefix)
+    warning = None if force or own in stored else _find_predecessor(stored, floors, prefix)
+    if warning is not None and close:
+        raise RepairRefused(warning)
     retired = 0
     if warning is None:
         for each, floor in floors.items():
@@ -164,19 +166,18 @@ def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Flo
         )
 
 
-def _find_predecessor(store: Receiver, others: Iterable[str], prefix: str) -> str | None:
-    """Return a warning if one of the floors in ``others`` shows that an unclosed namespace uses the same lock names.
+def _find_predecessor(stored: Mapping[str, Token], own: Container[str], prefix: str) -> str | None:
+    """Return a warning if the store's floors show that an unclosed namespace uses the same lock names.
 
     After a lost ensemble, only the new marks reject the old stamps, so they must stay until the adoption.
     """
-    for other in sorted(others):
+    for other, floor in stored.items():
         other_id, _, names = other.partition("/")
-        if names == prefix and store._count_retirable(other, Token(MAX_TOKEN)):
+        if names == prefix and other not in own and floor < MAX_TOKEN:
             return (
-                f"no mark was retired, because the store has a floor and marks of namespace id {other_id} for this "
-                "prefix, and its stale holders could then write. If ZooKeeper was rebuilt or the namespace replaced, "
-                "follow `zkfence docs repair`. If the two namespaces guard different resources, pass --force "
-                "(force=True) once"
+                f"no mark was retired, because namespace id {other_id} has used this prefix in this store, and its "
+                "stale holders could then write. If ZooKeeper was rebuilt or the namespace replaced, follow `zkfence "
+                "docs repair`. If the two namespaces guard different resources, pass --force (force=True) once"
             )
     return None
 
