@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import os
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 from ._receiver import Receiver, Request
+from ._sql._lost_responses import BlockRequest
 from .words import Action, Mode, StaleToken, Stamp, Token
 
 RESOURCE: Final = "zkfence-health"
@@ -25,5 +28,25 @@ def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = F
     with suppress(StaleToken):  # a concurrent health check has just succeeded
         for action in (Action.CLAIM, Action.WRITE, Action.DELETE) if write else (Action.CLAIM,):
             receiver.perform(Request(resource, action, stamp))
-    # Reading a resource that has no mark requires additional permissions, such as s3:ListBucket or Redis's floors.
+    _read_unclaimed(receiver)
+
+
+def trial_block(receiver: Receiver, block: Callable[[Sequence[BlockRequest]], AbstractContextManager[object]]) -> None:
+    """Claim a new resource in an SQL transaction, and roll it back. Listeners are not notified.
+
+    A committed mark would also be in the dump of another database, and the duplicate key would make a restore skip all
+    marks. The random name keeps concurrent checks from waiting for each other.
+    """
+    request = BlockRequest(f"{RESOURCE}-{os.urandom(8).hex()}", Action.CHANGE, Stamp(Token(1), LOCK), b"", False)
+    with suppress(_RolledBack, StaleToken), block([request]):
+        raise _RolledBack
+    _read_unclaimed(receiver)
+
+
+class _RolledBack(Exception):
+    pass
+
+
+def _read_unclaimed(receiver: Receiver) -> None:
+    """Reading a resource that has no mark requires additional permissions, such as s3:ListBucket or Redis's floors."""
     receiver.perform(Request(f"{RESOURCE}-unclaimed", Action.READ, Stamp(Token(1), LOCK, mode=Mode.READ)))

@@ -128,7 +128,6 @@ def stamp(token: int) -> Stamp:
 def test_check_show_adopt_and_reset_mark_on_every_store(case: Case) -> None:
     checked = json.loads(case.run("check", "--json"))
     assert (checked["safe"], checked["problems"]) == (True, [])
-    assert case.receiver.mark("zkfence-health") is not None
     case.run("show", "r", status=3)
     case.receiver.claim("r", stamp(OLD)).write(b"12345")
     assert json.loads(case.run("show", "r", "--json"))["data"]["bytes"] == 5

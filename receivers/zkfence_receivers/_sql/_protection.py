@@ -65,9 +65,12 @@ class Template:
 
 @dataclass(frozen=True, slots=True)
 class ProtectedTable:
-    """A table with fence triggers. ``resource`` is its template; ``problem`` is set if the protection is broken."""
+    """A table with fence triggers. ``resource`` is its template. ``problem`` is set if the protection is broken, and
+    ``warning`` if it has a gap that must not fail a readiness probe.
+    """
 
     table: str
     resource: str
     audit: bool
     problem: str | None = None
+    warning: str | None = None

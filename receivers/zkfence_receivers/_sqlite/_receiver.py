@@ -13,6 +13,7 @@ from dataclasses import fields
 from functools import partial
 from typing import Final, Literal, TypeVar, overload
 
+from .._health import trial_block
 from .._mounts import check_file_system, is_read_only
 from .._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration, seconds
@@ -238,6 +239,12 @@ class SqliteReceiver(Receiver):
                     marks = [_tables.read_state(connection, name).mark for name in resources]
                     block.resolve(marks, list(map(partial(_floor, connection), requests, marks)), None, by_user=True)
                 _commit(connection, requests[0])
+
+    def _check_health(self) -> None:
+        trial_block(self, self._block)
+        with translated(""), self._writing("") as connection:  # a full or failing disk is noticed only by a commit
+            _tables.touch(connection)
+            connection.execute("COMMIT")
 
     def _check_retirement(self, *, all_upgraded: bool) -> None:
         pass  # a trigger enforces the floors

@@ -135,6 +135,11 @@ def put_reset(connection: sqlite3.Connection, reset: Reset) -> None:
     connection.execute(_PUT_RESET, (_key(reset.resource), reset.to_json()))
 
 
+def touch(connection: sqlite3.Connection) -> None:
+    """Give the transaction a page to write, without changing any data."""
+    connection.execute("INSERT OR REPLACE INTO main.zkfence_format SELECT version FROM main.zkfence_format")
+
+
 def format_of(connection: sqlite3.Connection) -> int | None:
     """Return the schema version, or ``None`` if the tables do not exist. Raises ValueError if it is invalid."""
     if not connection.execute(_HAS_FORMAT).fetchone()[0]:

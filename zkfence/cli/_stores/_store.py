@@ -142,6 +142,8 @@ def _add_protected_tables(receiver: Any, found: StoreReport) -> None:
         found.facts[f"protected table {each.table}"] = each.resource + (" (audit only)" if each.audit else "")
         if each.problem:
             found.problems.append(f"protected table {each.table}: {each.problem}")
+        if each.warning:
+            found.warnings.append(f"protected table {each.table}: {each.warning}")
 
 
 def make_read_only(url: StoreUrl) -> StoreUrl:

@@ -1,0 +1,25 @@
+"""The parts of the health check that are specific to PostgreSQL."""
+
+from __future__ import annotations
+
+import os
+
+import psycopg
+
+from .._health import LOCK, RESOURCE
+from .._sql._lost_responses import ConnectionLost, Unreachable
+from ..words import Mark, Token
+from ._errors import translate
+from ._protocol import PostgresProtocol
+from ._settings import KEEP_DURABLE
+from ._steps import Send, Statement, Steps
+
+
+def trial_commit(protocol: PostgresProtocol) -> Steps[None]:
+    """Commit a transaction that leaves no row. It has written WAL, so it waits for the disk and synchronous standbys."""
+    insert = protocol.tables.reserve(f"{RESOURCE}-{os.urandom(8).hex()}", Mark(Token(2**63 - 1), None, LOCK, ""))
+    durable, save, undo = (each.encode() for each in (f"SELECT {KEEP_DURABLE}", "SAVEPOINT s", "ROLLBACK TO s"))
+    try:
+        yield Send((Statement(durable), Statement(save), insert, Statement(undo)), commit=True)
+    except (psycopg.Error, ConnectionLost, Unreachable) as error:
+        raise translate(RESOURCE, error) from error
