@@ -123,7 +123,12 @@ class Bank:
 
     def wait_for(self, condition: Callable[[], object], what: str) -> None:
         """Like `eventually`, but fail as soon as a task gets an unexpected error."""
-        eventually(lambda: self._raise_unexpected() or condition(), what, every=0.05)
+
+        def is_met() -> object:
+            self._raise_unexpected()
+            return condition()
+
+        eventually(is_met, what, every=0.05)
 
     def wait_for_transfers(self, accounts: Iterable[str] | None = None) -> None:
         """Wait until a new holder has written each account, by default each active one."""
