@@ -72,7 +72,7 @@ def access_denied(operation: object, error: Exception, chroot: str) -> AccessDen
     if requirement is None or isinstance(error, exceptions.AuthFailedError | exceptions.SessionClosedRequireSaslError):
         return AccessDenied(
             "ZooKeeper authentication failed: the credentials are wrong, or the servers require another method "
-            "(sasl=, auth=). See `zkfence docs security`"
+            "(sasl=, auth=). In FIPS mode, ZooKeeper 3.9.6 rejects DIGEST-MD5. See `zkfence docs security`"
         )
     denied = f"ZooKeeper denied the request to {requirement.action} {chroot}{requirement.path}"
     if isinstance(error, exceptions.InvalidACLError):
