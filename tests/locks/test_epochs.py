@@ -13,6 +13,7 @@ import zkfence
 from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
 from zkfence import EpochExhausted, FencedLock, ForeignNode, NamespaceDamaged
+from zkfence._admin._repair import repair
 
 from .conftest import Background, Nodes
 
@@ -268,3 +269,16 @@ def test_recreated_namespace_has_new_id(
     assert after != before
     assert after.partition("/")[2] == "a"
     assert stamped(other) == after, "the old namespace's cache is not used"
+
+
+def test_paused_opening_does_not_lower_epoch_of_adopted_namespace(lock, other_zk, zkfence_namespace, faults):
+    above = zkfence.Token.of(50, 0)
+
+    def rebuild_before_increment(effect):
+        if "/locks/a" in str(effect) and "SetData" in str(effect):
+            faults.before = lambda effect: None
+            other_zk.delete(zkfence_namespace, recursive=True)
+            repair(other_zk, above, namespace=zkfence_namespace, namespace_id="lost")
+
+    faults.before = rebuild_before_increment
+    assert next_token(lock) > above

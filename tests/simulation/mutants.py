@@ -155,6 +155,10 @@ MUTANTS: Final = (
         {_epochs._EpochLookup._swap: {"namespace.version": "-1"}},
     ),
     Mutant(
+        "an adopted namespace has the version of the lost one",
+        {_namespace.create_namespace: {" if issued else ": " if False else "}},
+    ),
+    Mutant(
         "goes on where the counter stands still",
         {_acquire.Acquisition._try_once: {"0 <= number < self._ceiling": "0 <= number"}},
     ),
@@ -286,7 +290,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shared epoch: it is not issued",
-        {_shared_epoch._issue: {"str(epoch).encode()": "node.data", "if is_issued else None": ""}},
+        {_shared_epoch._issue: {'b"%d" % epoch': "node.data", "if is_issued else None": ""}},
     ),
     Mutant(
         "shared epoch: it is renewed from a read before the placeholder",

@@ -178,13 +178,11 @@ class _EpochLookup:
     def _swap(self, namespace: Namespace, issued: int, version: int, lock_node: Node | None) -> Steps[int]:
         """Open the lock in the next epoch and return that, or raise the transaction's failure."""
         attempt = self._attempt
-        changes: list[Check | Create | SetData] = []
+        # Only a repair or an adoption adds more to the value than to the version, and it changes the namespace node.
+        changes: list[Check | Create | SetData] = [Check(self._layout.namespace, namespace.version)]
         pending = 0 if namespace.next_version is None else version_after(namespace.next_version, -version)
-        if lock_node is None and 0 < pending < _MAX_PENDING:
-            # Queue behind this session's other openings. Only a repair adds more to the value than to the version, and
-            # it changes the namespace node.
+        if lock_node is None and 0 < pending < _MAX_PENDING:  # queue behind this session's other openings
             issued, version = issued + pending, version_after(version, pending)
-            changes.append(Check(self._layout.namespace, namespace.version))
         epoch = max(issued, self._occupied) + 1
         if epoch - issued > epochs_left(issued, version):
             raise EpochExhausted(self._layout.namespace)

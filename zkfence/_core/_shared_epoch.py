@@ -53,16 +53,16 @@ def share_epoch(layout: Layout, lock: str, namespace: Namespace, lock_node: Node
     locks, node, current = yield from read(Exists(layout.locks), Get(layout.epoch), Get(lock))
     is_opened = isinstance(current, Node) and (lock_node is None or current.data != lock_node.data)
     if isinstance(node, Node) and namespace.shared is None and not is_opened:
-        namespace.shared = yield from _issue(layout, locks, node)
+        namespace.shared = yield from _issue(layout, namespace, locks, node)
 
 
-def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedEpoch | None]:
+def _issue(layout: Layout, namespace: Namespace, locks: Stat | Exception, node: Node) -> Steps[SharedEpoch | None]:
     """Issue the next epoch as a shared epoch. ``node`` is ``/epoch``, and must have been read *after* ``locks``."""
     epoch = load_epoch(layout.epoch, node.data) + 1
     if not epochs_left(epoch - 1, node.stat.version):
         return None
-    increment = Multi((SetData(layout.epoch, str(epoch).encode(), node.stat.version),))
-    _, after = (yield from send(increment, Get(layout.epoch))).results
+    increment = Check(layout.namespace, namespace.version), SetData(layout.epoch, b"%d" % epoch, node.stat.version)
+    _, after = (yield from send(Multi(increment), Get(layout.epoch))).results
     # It does not matter whether this client or another one incremented /epoch.
     is_issued = isinstance(after, Node) and load_epoch(layout.epoch, after.data) >= epoch
     return SharedEpoch(epoch, deletions(locks)) if is_issued else None
@@ -117,7 +117,7 @@ def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_
         if shared.deletions is None or deletions(locks) != shared.deletions or not former < shared.epoch <= issued:
             # This name's earlier epochs were all opened before the marker existed, so none is above `issued`.
             is_contended = issued > shared.epoch  # without contention, the plain compare-and-set is faster
-            shared = yield from _issue(layout, locks, node)
+            shared = yield from _issue(layout, namespace, locks, node)
             namespace.shared = shared if is_contended else None
         if shared is not None and session.is_unbroken(namespace.seal):
             return shared.epoch
