@@ -4,6 +4,7 @@
 - ``_protocol``: executes one request, without I/O.
 - ``_steps``: the operations that the protocol requests from a connection.
 - ``_connections``, ``_connections_async``: run those steps; pooling, reconnects and forks.
+- ``_sessions``: ties a connection to one block, and detects read-only connections.
 - ``_row_lock``: locks the mark's row and terminates stalled transactions.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
 - ``_orm_connection``, ``_orm_connection_async``: run a block on a SQLAlchemy or Django connection.

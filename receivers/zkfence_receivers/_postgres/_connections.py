@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import re
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import Any, Final, TypeAlias, TypeVar
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakKeyDictionary
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
@@ -22,11 +23,24 @@ from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
+from ._sessions import (
+    LIFETIME,
+    PROBE,
+    READ_ONLY,
+    RESET_ROLE,
+    RESET_ROLE_AT_COMMIT,
+    Turn,
+    lent,
+    note_probe,
+    session_user,
+)
+from ._settings import PostgresSettings
 from ._steps import (
     COMMIT,
     AsyncConnection,
     Commit,
     Connection,
+    FirstError,
     Reconnect,
     Result,
     Rollback,
@@ -42,7 +56,7 @@ T = TypeVar("T")
 DatabaseArg: TypeAlias = "ConnectionPool[Any] | Connection | str"
 
 PREPARE_AFTER: Final = 5  # psycopg's default
-# Prepared statements stay disabled until `has_own_session` has ruled out a transaction pooler.
+# Prepared statements stay disabled until `probe` has ruled out a transaction pooler.
 _OWN_OPTIONS: Final[dict[str, Any]] = {"autocommit": True, "prepare_threshold": None}
 # Detect an unreachable server within 20 to 25 seconds. By default, the kernel retransmits for 15 minutes and waits two
 # hours for a response.
@@ -52,10 +66,9 @@ _TCP_TIMEOUTS: Final[dict[str, Any]] = {
     "keepalives_interval": 5,
     "keepalives_count": 3,
 }
-BACKEND_PID: Final = "SELECT pg_backend_pid()"
 CONNECTION_IN_USE: Final = (
-    "the receiver has one connection, and a transaction() in this thread or task is using it. Use the block's "
-    "connection, make the call after the block, or give the receiver a pool. Nothing was changed"
+    "the receiver has one connection, and a transaction() is using it. Use the block's connection, "
+    "make the call after the block, or give the receiver a pool. Nothing was changed"
 )
 # Connections inherited through fork, which the child must not use. Keeping them here avoids a ResourceWarning.
 INHERITED: Final[list[Connection | AsyncConnection]] = []
@@ -65,6 +78,7 @@ class ConnectionSource(ABC):
     """A thread-safe source of connections, each used by one thread at a time. Raises psycopg errors."""
 
     borrowed = True  # the user owns the connections, so autocommit must be restored
+    lends = True  # a block gets a connection object that ends with it
 
     @abstractmethod
     def take(self) -> Connection: ...
@@ -93,10 +107,21 @@ class PooledConnections(ConnectionSource):
         self._own_session: WeakKeyDictionary[Connection, bool] = WeakKeyDictionary()
 
     def take(self) -> Connection:
+        """Skip read-only connections. If every idle one is, a new one shows whether the server still is."""
+        connection = self._take_probed()
+        for _ in range(self._pool.get_stats()["pool_available"] + 1 if connection in READ_ONLY else 0):
+            connection.pgconn.finish()  # close() may return it to the pool instead
+            self._pool.putconn(connection)
+            connection = self._take_probed()
+            if connection not in READ_ONLY:
+                break
+        return connection
+
+    def _take_probed(self) -> Connection:
         connection: Connection = self._pool.getconn()
         if connection not in self._own_session:
             try:
-                self._own_session[connection] = may_prepare(connection) and has_own_session(connection)
+                self._own_session[connection] = probe(connection) and may_prepare(connection)
             except BaseException:
                 self._pool.putconn(connection)
                 raise
@@ -122,6 +147,7 @@ class OwnConnections(ConnectionSource):
         self._conninfo = conninfo
         self._limit = limit
         self._idle: list[Connection] = []
+        self._expiry: WeakKeyDictionary[Connection, float] = WeakKeyDictionary()
         self._lock = threading.Lock()
         self._closed = False
         register_fork_hook(self)
@@ -131,14 +157,16 @@ class OwnConnections(ConnectionSource):
         self._idle, self._lock = [], threading.Lock()
 
     def take(self) -> Connection:
-        with self._lock:
-            if self._closed:
-                raise psycopg.OperationalError("the receiver is closed")
-            if self._idle:
-                return self._idle.pop()
+        if self._closed:
+            raise psycopg.OperationalError("the receiver is closed")
+        with contextlib.suppress(IndexError):
+            while time.monotonic() > self._expiry[connection := self._pop()]:
+                connection.close()
+            return connection
         connection = psycopg.connect(**own_options(self._conninfo()))
+        self._expiry[connection] = time.monotonic() + LIFETIME
         try:
-            if has_own_session(connection):
+            if probe(connection):
                 connection.prepare_threshold = PREPARE_AFTER
         except BaseException:
             connection.close()
@@ -151,7 +179,7 @@ class OwnConnections(ConnectionSource):
 
     def release(self, connection: Connection) -> None:
         with self._lock:
-            if not connection.closed and not self._closed and len(self._idle) < self._limit:
+            if not (connection.closed or connection in READ_ONLY or self._closed) and len(self._idle) < self._limit:
                 self._idle.append(connection)
                 return
         connection.close()
@@ -163,6 +191,10 @@ class OwnConnections(ConnectionSource):
         self._closed = True
         self._close_idle()
 
+    def _pop(self) -> Connection:
+        with self._lock:
+            return self._idle.pop()
+
     def _close_idle(self) -> None:
         with self._lock:
             idle, self._idle = self._idle, []
@@ -170,25 +202,30 @@ class OwnConnections(ConnectionSource):
             connection.close()
 
 
+_turns: Final[WeakKeyDictionary[Connection, Turn[threading.Lock]]] = WeakKeyDictionary()
+
+
 class SingleConnection(ConnectionSource):
     """A single connection supplied by the user. A lock serializes its use across threads and receivers."""
 
-    def __init__(self, connection: Connection) -> None:
+    lends = False
+
+    def __init__(self, connection: Connection, settings: PostgresSettings) -> None:
         self._connection = connection
-        self._lock = threading.Lock()
-        self._owner: int | None = None
+        self._settings = settings
+        self._turn = _turns.setdefault(connection, Turn(threading.Lock()))
 
     def take(self) -> Connection:
         me = threading.get_ident()
-        if self._owner == me:
+        timeout = self._turn.timeout_for(me, self._settings)
+        if not self._turn.lock.acquire(timeout=timeout):
             raise StoreBusy("", CONNECTION_IN_USE)
-        self._lock.acquire()
         try:
             check_idle(self._connection.closed, self._connection.pgconn.transaction_status)
         except BaseException:
-            self._lock.release()
+            self._turn.lock.release()
             raise
-        self._owner = me
+        self._turn.begin(me)
         return self._connection
 
     def renew(self) -> Connection:
@@ -200,20 +237,15 @@ class SingleConnection(ConnectionSource):
         if connection is not self._connection:
             connection.close()
             return
-        self._owner = None
-        self._lock.release()
+        self._turn.holder = None
+        self._turn.lock.release()
 
 
-_single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # keyed by id(connection)
-_single_lock: Final = threading.Lock()
-
-
-def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> ConnectionSource:
+def connections_of(database: DatabaseArg | Renewable[str], limit: int, settings: PostgresSettings) -> ConnectionSource:
     if isinstance(database, ConnectionPool):
         return PooledConnections(database)
     if isinstance(database, psycopg.Connection):
-        with _single_lock:
-            return _single.setdefault(id(database), SingleConnection(database))
+        return SingleConnection(database, settings)
     if isinstance(database, str | Renewable):  # Renewable: a store URL with password_file
         conninfo: Callable[[], str] = database if isinstance(database, Renewable) else lambda: database
         check_conninfo(conninfo())
@@ -260,16 +292,12 @@ def may_prepare(connection: Connection | AsyncConnection) -> bool:
     return not issubclass(connection.cursor_factory, psycopg.ClientCursor | psycopg.AsyncClientCursor)
 
 
-def has_own_session(connection: Connection) -> bool:
-    """Return whether the connection has a dedicated server process. A transaction pooler reports a fake backend PID.
-
-    Behind a pooler, a prepared statement could run in another session, or resolve to another client's statement.
-    """
+def probe(connection: Connection) -> bool:
+    """Inspect a connection before its first use; see `note_probe`."""
     try:
-        cursor = psycopg.Cursor(connection, row_factory=tuple_row).execute(BACKEND_PID, prepare=False)
-        pid_row = cursor.fetchone()
+        [found] = send(connection, PROBE)
         connection.commit()
-        return pid_row == (connection.info.backend_pid,)
+        return note_probe(connection, found.rows[0])
     except psycopg.Error:  # the next step reports the error
         return False
 
@@ -291,9 +319,15 @@ class BorrowedConnection:
         self._connections = connections
         self._connection: Connection | None = None
         self._autocommit = False
+        self._user: bytes | None = None  # the session's user before a block, while its role must still be reset
 
     def get(self) -> Connection:
         return self._connection or self._take(self._connections.take)
+
+    def lend(self, connection: Connection) -> contextlib.AbstractContextManager[Connection]:
+        """Return a context manager for the connection object that the user's block receives."""
+        self._user = None if self._connections.borrowed else session_user(connection)
+        return lent(connection) if self._connections.lends else contextlib.nullcontext(connection)
 
     def execute(self, step: Step) -> list[Result]:
         """Execute a step. Raises `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejects it."""
@@ -308,7 +342,12 @@ class BorrowedConnection:
                     connection.rollback()
                     return []
                 case Commit():
-                    return send(connection, step.send())
+                    if self._user is not None:
+                        step = Commit(step.check + b", " + RESET_ROLE_AT_COMMIT)
+                    results = send(connection, step.send())
+                    if self._user == session_user(connection):
+                        self._user = None
+                    return results
                 case Send():
                     if step.autocommit:
                         check_alive(connection)
@@ -317,7 +356,7 @@ class BorrowedConnection:
                     prepare = self._connections.prepare(connection)
                     if step.isolation is None:
                         return send(connection, step, prepare)
-                    with begin_mode(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
+                    with begin_mode(connection, f"ISOLATION LEVEL {step.isolation}"):
                         return send(connection, step, prepare)
 
     def finish(self) -> None:
@@ -330,10 +369,14 @@ class BorrowedConnection:
                     connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     connection.rollback()
+                if self._user is not None:  # a rollback does not undo a SET ROLE that the block itself committed
+                    connection.autocommit = True
+                    send(connection, RESET_ROLE)
+                    self._user = None
                 if self._connections.borrowed and connection.autocommit != self._autocommit:
                     connection.autocommit = self._autocommit
         finally:
-            if connection.pgconn.transaction_status != TransactionStatus.IDLE:
+            if connection.pgconn.transaction_status != TransactionStatus.IDLE or self._user is not None:
                 connection.close()
             self._connections.release(connection)
 
@@ -347,7 +390,7 @@ class BorrowedConnection:
             connection = self._connection = take()
         except psycopg.Error as error:
             raise Unreachable(error) from error
-        self._autocommit = connection.autocommit
+        self._autocommit, self._user = connection.autocommit, None
         return connection
 
 
@@ -383,6 +426,8 @@ def detect_disconnect(connection: Connection | AsyncConnection) -> Generator[Non
     except psycopg.Error as error:
         if is_lost(connection):
             raise ConnectionLost(error) from error
+        if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
+            READ_ONLY.add(connection)
         raise
     finally:
         connection.remove_notice_handler(on_notice)
@@ -395,7 +440,7 @@ def send(connection: Connection, step: Send, prepare: bool | None = False) -> li
     statements = (*step.statements, COMMIT) if step.commit else step.statements
     pipelined = len(statements) > 1 and psycopg.Pipeline.is_supported()
     cursors = []
-    with connection.pipeline() if pipelined else contextlib.nullcontext():
+    with FirstError() as first, connection.pipeline() if pipelined else contextlib.nullcontext(), first.deferred():
         for statement in statements:
             cursor = psycopg.Cursor(connection, row_factory=tuple_row)
             binary = statement.parameters is not None  # a query without parameters may contain several commands

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeAlias, TypeVar
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakKeyDictionary
 
 import psycopg
 from psycopg.pq import PipelineStatus, TransactionStatus
@@ -19,7 +20,6 @@ from .._shared._secrets import Renewable
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import StoreBusy
 from ._connections import (
-    BACKEND_PID,
     CONNECTION_IN_USE,
     INHERITED,
     PREPARE_AFTER,
@@ -30,10 +30,23 @@ from ._connections import (
     may_prepare,
     own_options,
 )
+from ._sessions import (
+    LIFETIME,
+    PROBE,
+    READ_ONLY,
+    RESET_ROLE,
+    RESET_ROLE_AT_COMMIT,
+    Turn,
+    lent,
+    note_probe,
+    session_user,
+)
+from ._settings import PostgresSettings
 from ._steps import (
     COMMIT,
     AsyncConnection,
     Commit,
+    FirstError,
     Reconnect,
     Result,
     Rollback,
@@ -52,6 +65,7 @@ Cursor: TypeAlias = "psycopg.AsyncCursor[tuple[Any, ...]]"
 
 class ConnectionSource(ABC):
     borrowed = True  # the user owns the connections, so autocommit must be restored
+    lends = True  # a block gets a connection object that ends with it
 
     @abstractmethod
     async def take(self) -> AsyncConnection: ...
@@ -77,10 +91,20 @@ class PooledConnections(ConnectionSource):
         self._own_session: WeakKeyDictionary[AsyncConnection, bool] = WeakKeyDictionary()
 
     async def take(self) -> AsyncConnection:
+        connection = await self._take_probed()
+        for _ in range(self._pool.get_stats()["pool_available"] + 1 if connection in READ_ONLY else 0):
+            connection.pgconn.finish()  # close() may return it to the pool instead
+            await self._pool.putconn(connection)
+            connection = await self._take_probed()
+            if connection not in READ_ONLY:
+                break
+        return connection
+
+    async def _take_probed(self) -> AsyncConnection:
         connection: AsyncConnection = await self._pool.getconn()
         if connection not in self._own_session:
             try:
-                self._own_session[connection] = may_prepare(connection) and await has_own_session(connection)
+                self._own_session[connection] = await probe(connection) and may_prepare(connection)
             except BaseException:
                 await self._pool.putconn(connection)
                 raise
@@ -104,6 +128,7 @@ class OwnConnections(ConnectionSource):
         self._conninfo = conninfo
         self._limit = limit
         self._idle: list[AsyncConnection] = []
+        self._expiry: WeakKeyDictionary[AsyncConnection, float] = WeakKeyDictionary()
         self._closed = False
         register_fork_hook(self)
 
@@ -114,11 +139,14 @@ class OwnConnections(ConnectionSource):
     async def take(self) -> AsyncConnection:
         if self._closed:
             raise psycopg.OperationalError("the receiver is closed")
-        if self._idle:
-            return self._idle.pop()
+        with contextlib.suppress(IndexError):
+            while time.monotonic() > self._expiry[connection := self._idle.pop()]:
+                await connection.close()
+            return connection
         connection = await psycopg.AsyncConnection.connect(**own_options(self._conninfo()))
+        self._expiry[connection] = time.monotonic() + LIFETIME
         try:
-            if await has_own_session(connection):
+            if await probe(connection):
                 connection.prepare_threshold = PREPARE_AFTER
         except BaseException:
             await connection.close()
@@ -130,7 +158,7 @@ class OwnConnections(ConnectionSource):
         return await self.take()
 
     async def release(self, connection: AsyncConnection) -> None:
-        if not connection.closed and not self._closed and len(self._idle) < self._limit:
+        if not (connection.closed or connection in READ_ONLY or self._closed) and len(self._idle) < self._limit:
             self._idle.append(connection)
             return
         await connection.close()
@@ -148,23 +176,31 @@ class OwnConnections(ConnectionSource):
             await connection.close()
 
 
+_turns: Final[WeakKeyDictionary[AsyncConnection, Turn[asyncio.Lock]]] = WeakKeyDictionary()
+
+
 class SingleConnection(ConnectionSource):
-    def __init__(self, connection: AsyncConnection) -> None:
+    lends = False
+
+    def __init__(self, connection: AsyncConnection, settings: PostgresSettings) -> None:
         self._connection = connection
-        self._lock = asyncio.Lock()
-        self._owner: asyncio.Task[Any] | None = None
+        self._settings = settings
+        self._turn = _turns.setdefault(connection, Turn(asyncio.Lock()))
 
     async def take(self) -> AsyncConnection:
         me = asyncio.current_task()
-        if self._owner is not None and self._owner is me:
-            raise StoreBusy("", CONNECTION_IN_USE)
-        await self._lock.acquire()
+        timeout = self._turn.timeout_for(me, self._settings)
+        try:
+            async with asyncio.timeout(timeout):
+                await self._turn.lock.acquire()
+        except TimeoutError:
+            raise StoreBusy("", CONNECTION_IN_USE) from None
         try:
             check_idle(self._connection.closed, self._connection.pgconn.transaction_status)
         except BaseException:
-            self._lock.release()
+            self._turn.lock.release()
             raise
-        self._owner = me
+        self._turn.begin(me)
         return self._connection
 
     async def renew(self) -> AsyncConnection:
@@ -175,18 +211,15 @@ class SingleConnection(ConnectionSource):
         if connection is not self._connection:
             await connection.close()
             return
-        self._owner = None
-        self._lock.release()
+        self._turn.holder = None
+        self._turn.lock.release()
 
 
-_single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # keyed by id(connection)
-
-
-def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> ConnectionSource:
+def connections_of(database: DatabaseArg | Renewable[str], limit: int, settings: PostgresSettings) -> ConnectionSource:
     if isinstance(database, AsyncConnectionPool):
         return PooledConnections(database)
     if isinstance(database, psycopg.AsyncConnection):
-        return _single.setdefault(id(database), SingleConnection(database))
+        return SingleConnection(database, settings)
     if isinstance(database, str | Renewable):  # Renewable: a store URL with password_file
         conninfo: Callable[[], str] = database if isinstance(database, Renewable) else lambda: database
         check_conninfo(conninfo())
@@ -197,12 +230,11 @@ def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> Connec
     )
 
 
-async def has_own_session(connection: AsyncConnection) -> bool:
+async def probe(connection: AsyncConnection) -> bool:
     try:
-        cursor = await psycopg.AsyncCursor(connection, row_factory=tuple_row).execute(BACKEND_PID, prepare=False)
-        pid_row = await cursor.fetchone()
+        [found] = await send(connection, PROBE)
         await connection.commit()
-        return pid_row == (connection.info.backend_pid,)
+        return note_probe(connection, found.rows[0])
     except psycopg.Error:  # the next step reports the error
         return False
 
@@ -212,9 +244,14 @@ class BorrowedConnection:
         self._connections = connections
         self._connection: AsyncConnection | None = None
         self._autocommit = False
+        self._user: bytes | None = None  # the session's user before a block, while its role must still be reset
 
     async def get(self) -> AsyncConnection:
         return self._connection or await self._take(self._connections.take)
+
+    def lend(self, connection: AsyncConnection) -> contextlib.AbstractContextManager[AsyncConnection]:
+        self._user = None if self._connections.borrowed else session_user(connection)
+        return lent(connection) if self._connections.lends else contextlib.nullcontext(connection)
 
     async def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):
@@ -228,7 +265,12 @@ class BorrowedConnection:
                     await connection.rollback()
                     return []
                 case Commit():
-                    return await send(connection, step.send())
+                    if self._user is not None:
+                        step = Commit(step.check + b", " + RESET_ROLE_AT_COMMIT)
+                    results = await send(connection, step.send())
+                    if self._user == session_user(connection):
+                        self._user = None
+                    return results
                 case Send():
                     if step.autocommit:
                         check_alive(connection)
@@ -237,7 +279,7 @@ class BorrowedConnection:
                     prepare = self._connections.prepare(connection)
                     if step.isolation is None:
                         return await send(connection, step, prepare)
-                    with begin_mode(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
+                    with begin_mode(connection, f"ISOLATION LEVEL {step.isolation}"):
                         return await send(connection, step, prepare)
 
     async def finish(self) -> None:
@@ -253,10 +295,14 @@ class BorrowedConnection:
                     await connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     await connection.rollback()
+                if self._user is not None:  # a rollback does not undo a SET ROLE that the block itself committed
+                    await connection.set_autocommit(True)
+                    await send(connection, RESET_ROLE)
+                    self._user = None
                 if self._connections.borrowed and connection.autocommit != self._autocommit:
                     await connection.set_autocommit(self._autocommit)
         finally:
-            if connection.pgconn.transaction_status != TransactionStatus.IDLE:
+            if connection.pgconn.transaction_status != TransactionStatus.IDLE or self._user is not None:
                 await connection.close()
             await self._connections.release(connection)
 
@@ -265,7 +311,7 @@ class BorrowedConnection:
             connection = self._connection = await take()
         except psycopg.Error as error:
             raise Unreachable(error) from error
-        self._autocommit = connection.autocommit
+        self._autocommit, self._user = connection.autocommit, None
         return connection
 
 
@@ -297,8 +343,11 @@ async def send(connection: AsyncConnection, step: Send, prepare: bool | None = F
 async def _pipelined(
     connection: AsyncConnection, statements: tuple[Statement, ...], prepare: bool | None
 ) -> list[Cursor]:
-    async with connection.pipeline():
-        return await _executed(connection, statements, prepare)
+    with FirstError() as first:
+        async with connection.pipeline():
+            with first.deferred():
+                cursors = await _executed(connection, statements, prepare)
+    return cursors
 
 
 async def _executed(

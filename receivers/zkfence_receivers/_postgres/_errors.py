@@ -26,6 +26,15 @@ def busy(resource: str) -> StoreBusy:
     )
 
 
+def read_only(resource: str, reason: str) -> UnsafeStore:
+    return UnsafeStore(
+        resource,
+        f"{f'{resource!r}: ' if resource else ''}the server is read-only, and nothing was changed. If it is a standby, "
+        "connect to the primary, and turn off load balancing in any proxy. If it is frozen with "
+        f"default_transaction_read_only, retry after the maintenance ({reason})",
+    )
+
+
 def translate(resource: str, error: psycopg.Error | ConnectionLost | Unreachable) -> ReceiverError:
     """Return the receiver error for a failure that certainly changed nothing."""
     text = str(error).strip()
@@ -47,9 +56,7 @@ def translate(resource: str, error: psycopg.Error | ConnectionLost | Unreachable
         )
     if isinstance(error, errors.ReadOnlySqlTransaction | errors.FeatureNotSupported):
         # A standby reports "cannot set transaction read-write mode during recovery" as FeatureNotSupported.
-        return UnsafeStore(
-            resource, f"{resource!r}: the server is read-only and may be a standby. Connect to the primary ({text})"
-        )
+        return read_only(resource, text)
     if isinstance(error, _NOT_MIGRATED):
         return StoreFailed(
             resource,

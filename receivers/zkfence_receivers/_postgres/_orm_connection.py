@@ -8,15 +8,18 @@ import psycopg
 
 from .._sql._orm import Joined
 from ._connections import BorrowedConnection, ConnectionSource, SingleConnection, detect_disconnect, send
+from ._sessions import READ_ONLY
+from ._settings import PostgresSettings
 from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 
 
 class JoinedConnection:
     """Runs steps on an ORM's connection until its transaction ends, and then on the receiver's connections."""
 
-    def __init__(self, joined: Joined, connections: ConnectionSource) -> None:
+    def __init__(self, joined: Joined, connections: ConnectionSource, settings: PostgresSettings) -> None:
         check_driver(joined.connection, psycopg.Connection)
         self._joined = joined
+        self._settings = settings
         self._connection: Connection = joined.connection
         self._own = BorrowedConnection(connections)
         self._ended = False
@@ -24,12 +27,14 @@ class JoinedConnection:
     def get(self) -> Connection:
         return self._connection
 
+    lend = staticmethod(contextlib.nullcontext)
+
     def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):
             self._ended = True
             if step.same_database:
                 self._own.finish()
-                self._own = BorrowedConnection(SingleConnection(self._connection))
+                self._own = BorrowedConnection(SingleConnection(self._connection, self._settings))
         if self._ended or (isinstance(step, Send) and step.autocommit):
             return self._own.execute(step)
         with detect_disconnect(self._connection):
@@ -51,7 +56,8 @@ class JoinedConnection:
         """Roll back uncommitted changes, unless the block is nested in an outer transaction."""
         if self._joined.commits and not self._ended:
             self._roll_back()
-        self._joined.lost = is_lost(self._connection)
+        self._joined.lost = is_lost(self._connection) or (self._joined.commits and self._connection in READ_ONLY)
+        READ_ONLY.discard(self._connection)
         self._own.finish()
 
     def _roll_back(self) -> None:

@@ -9,18 +9,31 @@ import psycopg
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
 from .._sql._lost_responses import ConnectionLost, RetryState, Unreachable
-from ..words import CLAIMS, Action, Mark, ReceiverError, StoreFailed, Token, Verdict, with_reply
+from ..words import CLAIMS, Action, Mark, ReceiverError, StoreFailed, Token, UnsafeStore, Verdict, with_reply
 from ..words._admit import floor_of
 from ..words._stamp import is_numbered
-from ._errors import translate
+from ._errors import read_only, translate
 from ._row_lock import lock
 from ._schema import Tables, from_ascii, mark_of
+from ._sessions import ON_PRIMARY
 from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, PostgresSettings
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less than 2**30
-_HAS_FLOORS: Final = "SELECT FROM pg_tables WHERE schemaname = {name} AND tablename = 'floors'"
+# Looks for the trigger's function, so that a dropped table is an error.
+_HAS_FLOORS: Final = """
+    SELECT FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
+    WHERE nspname = {name} AND proname = 'check_floor'"""
 _FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
+# Wraps a query, and fails on a standby, which cannot assign a transaction id.
+_VERIFIED: Final = b"SELECT r.*, CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id() END FROM (%b) AS r"
+# A proxy takes the first query for a read. Pgpool-II chooses the server for reads at random, once for each session.
+_PLAIN_READ: Final = Statement(b"SELECT current_setting('transaction_read_only')")
+_STANDBYS: Final = Statement(b"SELECT FROM pg_stat_replication")
+_SESSIONS_SAMPLED: Final = 10
+_RESPECT_FREEZE: Final = Statement(
+    b"SELECT set_config('transaction_read_only', current_setting('default_transaction_read_only'), true)"
+)
 
 
 class PostgresProtocol:
@@ -32,11 +45,25 @@ class PostgresProtocol:
         self.cache = MarkCache()
 
     def check(self) -> Steps[None]:
+        [row] = yield from self.query("", READ_SETTINGS)
+        self.settings.check_server("", row)
+        if row[-1] == b"on":
+            raise read_only("", "default_transaction_read_only is on")
+
+    def check_routing(self) -> Steps[None]:
+        """Raise `UnsafeStore` if a proxy sends plain queries to a standby. The primary must accept writes."""
         try:
-            found = yield from self._fetch(READ_SETTINGS)
+            for _ in range(_SESSIONS_SAMPLED if (yield from self.query("", _STANDBYS)) else 0):
+                yield Reconnect()
+                [found] = yield Send((_PLAIN_READ,), autocommit=True)
+                if found.rows == [[b"on"]]:
+                    raise UnsafeStore(
+                        "",
+                        "a proxy such as Pgpool-II sends reads to a standby, so a holder's own queries can return "
+                        "outdated rows. Connect to the primary, or turn off load balancing for this database",
+                    )
         except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise translate("", error) from error
-        self.settings.check_server("", found.rows[0])
 
     def migrate(self) -> Steps[None]:
         try:
@@ -61,7 +88,9 @@ class PostgresProtocol:
 
     def perform(self, request: Request) -> Steps[Reply]:
         if request.action is Action.READ:
-            [[*columns, data]] = yield from self.query(request.resource, self.tables.select(request.resource))
+            select = self.tables.select(request.resource)
+            verified = Statement(_VERIFIED % select.query, select.parameters)
+            [[*columns, data, _]] = yield from self.query(request.resource, verified)
             mark = None if columns[0] is None else mark_of(request.resource, columns)
             floors = (yield from self.floors()) if mark is None else {}
             request.judge(mark, data_present=data is not None, floor=floor_of(floors, request.stamp.lock))
@@ -101,6 +130,7 @@ class PostgresProtocol:
 
     def _fetch(self, statement: Statement) -> Steps[Result]:
         """Run an idempotent statement in autocommit mode, and retry once if the connection is broken."""
+        statement = Statement(ON_PRIMARY + statement.query, statement.parameters)
         try:
             [found] = yield Send((statement,), autocommit=True)
         except ConnectionLost:
@@ -142,18 +172,18 @@ class PostgresProtocol:
             try:
                 if retries.lost is not None:
                     yield Reconnect()
-                return (yield from self._perform_locked(request))
+                return (yield from self._perform_locked(request, retrying=retries.lost is not None))
             except (ConnectionLost, Unreachable, ReceiverError) as error:
                 retries.failed(error)
 
-    def _perform_locked(self, request: Request) -> Steps[Reply]:
+    def _perform_locked(self, request: Request, *, retrying: bool) -> Steps[Reply]:
         """Apply a request under the mark's row lock. Raises `ConnectionLost` only if COMMIT got no response."""
         resource, tables = request.resource, self.tables
         try:
-            claiming = request.action in CLAIMS
-            [locked] = yield from lock(
-                tables, self.settings, {resource: request.stamp}, "READ COMMITTED", claiming=claiming
-            )
+            stamps, claims = {resource: request.stamp}, [request] if request.action in CLAIMS else []
+            [locked] = yield from lock(tables, self.settings, stamps, "READ COMMITTED", claims=claims, lookup=retrying)
+            if retrying:  # in a frozen database, a retry may only find that the first attempt was applied
+                yield Send((_RESPECT_FREEZE,))
             decision = request.judge(locked.mark, data_present=locked.data_present)
             mark = decision.mark
             assert mark is not None
@@ -181,7 +211,7 @@ class PostgresProtocol:
         resource = reset.resource
         try:
             yield Reconnect()
-            [locked] = yield from lock(self.tables, self.settings, {resource: None}, "READ COMMITTED")
+            [locked] = yield from lock(self.tables, self.settings, {resource: None}, "READ COMMITTED", lookup=True)
             recorded, _ = yield Send((self.tables.recorded(resource, reset.to_json()),), commit=True)
         except (psycopg.Error, ConnectionLost, Unreachable, ReceiverError) as error:
             raise ReceiverError(

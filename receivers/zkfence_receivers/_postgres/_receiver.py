@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeVar, overload
 
 import psycopg
 
-from .._health import RESOURCE, trial_claim
+from .._health import trial_block
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration
 from .._sql._job import Grants, Job
@@ -18,7 +18,7 @@ from .._sql._open_blocks import OpenBlock
 from .._sql._orm import DjangoConnection, Joined, SqlAlchemySession, orm_block, orm_write_guard, watch_orms
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
-from . import _protected_tables, _retirement
+from . import _health, _protected_tables, _retirement
 from ._connections import BorrowedConnection, DatabaseArg, connections_of, drive, limit_of
 from ._orm_connection import JoinedConnection
 from ._protocol import PostgresProtocol
@@ -44,6 +44,7 @@ class PostgresReceiver(Receiver):
 
     With a connection string, the receiver opens up to ``max_connections`` (default 10) and reuses them. Further
     requests wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. A forked child opens its own connections.
+    Connections are replaced after five minutes, or if they are read-only, and a block's role is reset when it ends.
 
     If you pass a pool or a connection, create it after any fork and close it yourself. Its settings (autocommit, row
     factory, isolation level) are preserved. Receivers that share a single connection use it one at a time, so a request
@@ -54,7 +55,7 @@ class PostgresReceiver(Receiver):
     terminates a transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be
     longer, for a locked row and then raises `StoreBusy`. Both accept seconds, a string such as ``"30s"``, or a
     ``timedelta``. The server's timeout does not cover a worker that stalls during a COPY or a large result. In that
-    case a claim that has waited for ``lock_timeout`` terminates the session with ``pg_terminate_backend``, which
+    case a valid claim that has waited for ``lock_timeout`` terminates the session with ``pg_terminate_backend``, which
     requires the same role or ``pg_signal_backend``, and waits once more.
 
     With ``durability="verify"``, each request checks that ``fsync`` and ``full_page_writes`` are on and that the server
@@ -87,7 +88,7 @@ class PostgresReceiver(Receiver):
     ) -> None:
         self._protocol = PostgresProtocol(Tables(schema), PostgresSettings.of(lock_timeout, idle_timeout, durability))
         self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
-        self._connections = connections_of(database, self._limit.limit)
+        self._connections = connections_of(database, self._limit.limit, self._protocol.settings)
         watch_orms()
 
     def close(self) -> None:
@@ -140,7 +141,7 @@ class PostgresReceiver(Receiver):
     def check(self) -> Durability:
         """Check the server's settings, as each request does, and return `durability`.
 
-        Raises `UnsafeStore` if a setting is unsafe, and `StoreFailed` if the server is unreachable.
+        Raises `UnsafeStore` if a setting is unsafe or the database is frozen, and `StoreFailed` if it is unreachable.
         """
         self._run(self._protocol.check())
         return self.durability
@@ -235,9 +236,9 @@ class PostgresReceiver(Receiver):
         return (name or b"").decode()
 
     def _check_health(self) -> None:
-        trial_claim(self)  # this inserts a row only the first time, so check the INSERT privilege separately
-        insert = self._protocol.tables.statement("EXPLAIN INSERT INTO {marks} (resource) VALUES (%s)", RESOURCE)
-        self._run(self._protocol.query(RESOURCE, insert))
+        trial_block(self, partial(self._block, isolation="READ COMMITTED"))
+        self._run(_health.trial_commit(self._protocol))
+        self._run(self._protocol.check_routing())
 
     def _run(self, steps: Steps[T], *locks: str) -> T:
         with self._limit.slot(locks):
@@ -261,16 +262,20 @@ class PostgresReceiver(Receiver):
     def _block(
         self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> Generator[Connection, None, None]:
-        protocol, resources = self._protocol, [request.resource for request in requests]
+        protocol, source, resources = self._protocol, self._connections, [request.resource for request in requests]
         with self._limit.slot(resources, counted=joined is None):
-            runner = JoinedConnection(joined, self._connections) if joined else BorrowedConnection(self._connections)
+            runner = JoinedConnection(joined, source, protocol.settings) if joined else BorrowedConnection(source)
             try:
                 block = drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = runner.get()
-                opened = OpenBlock(resources, connection)
                 try:
-                    with opened, orm_write_guard(block.resource), begin_mode(connection, "READ ONLY"):
-                        yield connection
+                    with (
+                        runner.lend(connection) as lent,
+                        OpenBlock(resources, lent) as opened,
+                        orm_write_guard(block.resource),
+                        begin_mode(lent, "READ ONLY"),
+                    ):
+                        yield lent
                 except Exception as error:
                     if not opened.inherited:
                         drive(explain_error(protocol, block, status_of(connection), error), runner.execute)
@@ -315,7 +320,8 @@ class PostgresHandle(Handle):
         The block commits durably when it exits normally. An exception rolls it back and propagates unchanged, as do
         psycopg errors at commit, such as a deferred constraint or a serialization failure. Savepoints
         (``conn.transaction()``) are supported. An explicit COMMIT or ROLLBACK leads to `TransactionEnded`, and later
-        writes are rejected. If the block raises after an explicit COMMIT, a note is added to its exception.
+        writes are rejected. If the block raises after an explicit COMMIT, a note is added to its exception. The
+        connection object is unusable after the block, unless it is the single connection that you passed.
 
         If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
         applied, and `OutcomeUnknown` if the outcome cannot be determined.

@@ -52,7 +52,7 @@ class PostgresReceiver(Receiver):
     ) -> None:
         self._protocol = PostgresProtocol(Tables(schema), PostgresSettings.of(lock_timeout, idle_timeout, durability))
         self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
-        self._connections = connections_of(database, self._limit.limit)
+        self._connections = connections_of(database, self._limit.limit, self._protocol.settings)
         watch_orms()
 
     async def aclose(self) -> None:
@@ -171,16 +171,20 @@ class PostgresReceiver(Receiver):
     async def _block(
         self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> AsyncGenerator[AsyncConnection, None]:
-        protocol, resources = self._protocol, [request.resource for request in requests]
+        protocol, source, resources = self._protocol, self._connections, [request.resource for request in requests]
         async with self._limit.async_slot(resources, counted=joined is None):
-            runner = JoinedConnection(joined, self._connections) if joined else BorrowedConnection(self._connections)
+            runner = JoinedConnection(joined, source, protocol.settings) if joined else BorrowedConnection(source)
             try:
                 block = await drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = await runner.get()
-                opened = OpenBlock(resources, connection)
                 try:
-                    with opened, orm_write_guard(block.resource), begin_mode(connection, "READ ONLY"):
-                        yield connection
+                    with (
+                        runner.lend(connection) as lent,
+                        OpenBlock(resources, lent) as opened,
+                        orm_write_guard(block.resource),
+                        begin_mode(lent, "READ ONLY"),
+                    ):
+                        yield lent
                 except Exception as error:
                     if not opened.inherited:
                         await drive(explain_error(protocol, block, status_of(connection), error), runner.execute)

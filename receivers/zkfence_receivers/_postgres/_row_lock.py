@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final, Literal, TypeAlias
 
 from psycopg import Error, errors
 
-from .._sql._lost_responses import ConnectionLost
+from .._receiver import Request
+from .._sql._lost_responses import BlockRequest, ConnectionLost
 from .._sql._orm import OWN_LEVEL
 from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed
 from ._errors import busy
 from ._floors import floor_in
 from ._schema import Tables, mark_of
 from ._settings import RESTORE_TIMEOUT_STATEMENT, PostgresSettings
-from ._steps import Reconnect, Restart, Send, Statement, Steps
+from ._steps import Reconnect, Restart, Row, Send, Statement, Steps
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
+Progress: TypeAlias = tuple[bytes, bytes | None]  # the PID of a COPY, and the bytes that it has processed
+
 _LOCK_ATTEMPTS: Final = 20
+_COPIES: Final = Statement(b"SELECT pid, bytes_processed FROM pg_stat_progress_copy")  # PostgreSQL 14 and later
 
 
 def check_isolation_level(level: str, *, joined: bool) -> None:
@@ -46,7 +50,8 @@ def lock(
     stamps: Mapping[str, Stamp | None],
     isolation: IsolationLevel | None,
     *,
-    claiming: bool = False,
+    claims: Sequence[Request] = (),
+    lookup: bool = False,
     restartable: bool = True,
 ) -> Steps[list[LockedRow]]:
     """Begin a transaction and lock the marks' rows in the order of ``stamps``, which blocks other requests for them.
@@ -55,18 +60,24 @@ def lock(
     ``isolation`` is ``None``, and ``restartable`` is false if it has already run statements. A serialization failure
     restarts the transaction, and a broken idle connection is replaced once.
 
-    Raises `StoreBusy` after waiting ``lock_timeout`` in total. If ``claiming`` is true, a stalled session that holds
-    the row is terminated at that point, and the wait is repeated once.
+    Raises `StoreBusy` after waiting ``lock_timeout`` in total. If the requests are ``claims`` that the committed marks
+    admit, a stalled session that holds the row is terminated at that point, and the wait is repeated once. The wait is
+    interrupted ``idle_timeout`` before its end, to note how far each COPY has come.
+
+    A ``lookup`` of an outcome can lock the rows in a frozen database too.
     """
     replaced, terminated, resource = False, set(), ""
+    copies: set[Progress] | None = None
+    early = settings.idle_timeout if claims and restartable else 0
     deadline = time.monotonic() + settings.lock_timeout
-    level = f"SET TRANSACTION ISOLATION LEVEL {isolation}, READ WRITE".encode()
+    mode = f"{isolation}, READ WRITE" if lookup else isolation
     for _ in range(_LOCK_ATTEMPTS):
-        locked, first = [], [] if isolation is None else [Statement(level)]
+        locked: list[LockedRow] = []
         try:
             for resource, stamp in stamps.items():
-                locked.append((yield from _lock_once(tables, settings, resource, stamp, first, deadline)))
-                first = [RESTORE_TIMEOUT_STATEMENT]
+                first = [RESTORE_TIMEOUT_STATEMENT] if locked else []
+                until = deadline - (early if copies is None else 0)
+                locked.append((yield from _lock_once(tables, settings, resource, stamp, first, until, mode)))
         except errors.SerializationFailure:
             if not restartable:
                 raise
@@ -74,13 +85,21 @@ def lock(
         except (errors.LockNotAvailable, errors.QueryCanceled) as error:
             if restartable:
                 yield Restart()
-            freed = (
-                claiming and resource not in terminated and (yield from _terminate_stalled(tables, settings, resource))
-            )
+            if not claims:
+                raise busy(resource) from error
+            yield from _check_claims(tables, claims)
+            if copies is None:
+                copies = yield from _copies()
+                deadline = time.monotonic() + settings.idle_timeout
+                if restartable:
+                    continue
+                if copies:  # the ORM's transaction has failed, so it cannot wait for the row again
+                    yield Send((Statement(b"SELECT pg_sleep(%f)" % settings.idle_timeout),), autocommit=True)
+            freed = resource not in terminated and (yield from _terminate_stalled(tables, settings, resource, copies))
             if not (freed and restartable):
                 raise busy(resource) from error
             terminated.add(resource)
-            deadline = time.monotonic() + settings.lock_timeout
+            copies, deadline = None, time.monotonic() + settings.lock_timeout
         except ConnectionLost:
             if replaced or isolation is None:
                 raise
@@ -94,13 +113,31 @@ def lock(
     )
 
 
-def _terminate_stalled(tables: Tables, settings: PostgresSettings, resource: str) -> Steps[bool]:
+def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
+    """Raise if a grant is known to be lost, or if a committed mark, which can be read without a lock, rejects it."""
+    for claim in claims:
+        [found] = yield Send((tables.mark(claim.resource),), autocommit=True)
+        claim.judge(mark_of(claim.resource, found.rows[0]) if found.rows else None, data_present=False)
+        if isinstance(claim, BlockRequest):
+            claim.check()
+
+
+def _copies() -> Steps[set[Progress]]:
+    return {(pid or b"", done) for pid, done in (yield from _rows_if_possible(_COPIES))}
+
+
+def _terminate_stalled(tables: Tables, settings: PostgresSettings, resource: str, before: set[Progress]) -> Steps[bool]:
     """Terminate stalled sessions that lock the row, and return whether any were found. Other roles may be hidden."""
+    spared = [pid for pid, _ in (yield from _copies()) - before]
+    return bool((yield from _rows_if_possible(settings.terminate_stalled(tables.advisory_key(resource), spared))))
+
+
+def _rows_if_possible(statement: Statement) -> Steps[list[Row]]:
     try:
-        [ended] = yield Send((settings.terminate_stalled(tables.advisory_key(resource)),), autocommit=True)
+        [result] = yield Send((statement,), autocommit=True)
     except Error:
-        return False
-    return bool(ended.rows)
+        return []
+    return result.rows
 
 
 def _lock_once(
@@ -110,9 +147,10 @@ def _lock_once(
     stamp: Stamp | None,
     first: list[Statement],
     deadline: float,
+    mode: str | None,
 ) -> Steps[LockedRow]:
     begin = settings.begin(tables.advisory_key(resource), deadline - time.monotonic())
-    *_, server_settings, found = yield Send((*first, begin, tables.lock(resource)))
+    *_, server_settings, found = yield Send((*first, begin, tables.lock(resource)), isolation=mode)
     settings.check_server(resource, server_settings.rows[0])
     if found.rows:
         return LockedRow(mark_of(resource, found.rows[0]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -53,8 +54,9 @@ _TERMINATE_STALLED: Final = b"""
         AND a.datname = current_database()
         AND (l.classid::bigint << 32 | l.objid::bigint) = %s::bigint
         AND a.pid <> pg_backend_pid() AND a.wait_event_type = 'Client' AND a.state <> 'idle'
-        AND a.state_change < clock_timestamp() - %s::bigint * interval '1 millisecond'"""
-READ_SETTINGS: Final = Statement(f"SELECT {SERVER_SETTINGS}".encode())
+        AND a.state_change < clock_timestamp() - %s::bigint * interval '1 millisecond'
+        AND a.pid <> ALL (%s::integer[])"""
+READ_SETTINGS: Final = Statement(f"SELECT {SERVER_SETTINGS}, current_setting('default_transaction_read_only')".encode())
 # Labels a transaction that began before the block. A rollback to an earlier savepoint would unlock the mark's row
 # without changing the transaction id. It also reverts the label, so `before_commit` can detect it.
 JOIN: Final = b"SELECT pg_current_xact_id_if_assigned()::text, set_config('zkfence.block', %s, true)"
@@ -99,11 +101,13 @@ class PostgresSettings:
         """
         return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(key), _milliseconds(limit)))
 
-    def terminate_stalled(self, key: int) -> Statement:
+    def terminate_stalled(self, key: int, spared: Iterable[bytes]) -> Statement:
         """Return a statement that terminates stalled transactions and selects one row for each. It covers the stalls
-        that ``idle_timeout`` misses: during a COPY, an unread result or a partly received request.
+        that ``idle_timeout`` misses: during a COPY, an unread result or a partly received request. ``spared`` are
+        the PIDs of sessions that are making progress.
         """
-        return Statement(_TERMINATE_STALLED, (str(key), _milliseconds(self.idle_timeout)))
+        pids = "{" + b",".join(spared).decode() + "}"
+        return Statement(_TERMINATE_STALLED, (str(key), _milliseconds(self.idle_timeout), pids))
 
     def check_server(self, resource: str, row: Row) -> None:
         """Raise `UnsafeStore` if the server's settings are not durable, and warn if it does not report them."""

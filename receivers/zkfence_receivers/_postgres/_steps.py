@@ -10,7 +10,7 @@ import select
 from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, Self, TypeAlias, TypeVar
 
 import psycopg
 from psycopg.pq import TransactionStatus
@@ -55,7 +55,7 @@ class Send:
     """Send statements as one batch, beginning a transaction unless one is open.
 
     ``autocommit`` runs a single statement in a separate transaction, and ``commit`` appends COMMIT. ``isolation``
-    overrides the connection's level for a new transaction.
+    replaces the connection's level and access mode for a new transaction.
     """
 
     statements: tuple[Statement, ...]
@@ -98,6 +98,30 @@ Steps: TypeAlias = Generator[Step, "list[Result]", T]
 
 class LostWhileIdle(ConnectionLost):
     """The connection broke while it was idle, so nothing was sent."""
+
+
+class FirstError:
+    """Raises the error that aborted a pipeline. Enter it outside the pipeline, and `deferred` inside: if an error
+    propagates through a pipeline, psycopg logs a warning about the statements that the server skipped.
+    """
+
+    _error: BaseException | None = None
+
+    @contextmanager
+    def deferred(self) -> Generator[None, None, None]:
+        try:
+            yield
+        except psycopg.Error as error:
+            self._error = error
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, psycopg.errors.PipelineAborted):  # it may have replaced the cause while the pipeline ended
+            self._error = self._error or error.__context__
+        if self._error is not None and isinstance(error, psycopg.Error | None):
+            raise self._error from None
 
 
 def check_alive(connection: Connection | AsyncConnection) -> None:

@@ -108,9 +108,9 @@ def _open_with_locks(
     protocol: PostgresProtocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None, *, restartable: bool
 ) -> Steps[int]:
     """Open the block on the slow path: wait for the marks, terminate stalled holders, and raise any rejection."""
-    stamps, claiming = {each.resource: each.stamp for each in requests}, not requests[0].claimed
+    stamps, claims = {each.resource: each.stamp for each in requests}, () if requests[0].claimed else requests
     locked = yield from lock(
-        protocol.tables, protocol.settings, stamps, isolation, claiming=claiming, restartable=restartable
+        protocol.tables, protocol.settings, stamps, isolation, claims=claims, restartable=restartable
     )
     marks = [each.admit(row.mark, data_present=row.data_present) for each, row in zip(requests, locked, strict=True)]
     *others, last = map(protocol.tables.update, stamps, marks)
@@ -224,7 +224,8 @@ def _resolve_outcome(
         else:
             # Locking the marks waits for the transaction to end. With the stamps, it also waits for a mark that the
             # transaction inserted, and fails if that mark may have been retired.
-            marks = [row.mark for row in (yield from lock(tables, protocol.settings, stamps, "READ COMMITTED"))]
+            locked = yield from lock(tables, protocol.settings, stamps, "READ COMMITTED", lookup=True)
+            marks = [row.mark for row in locked]
             [status] = yield Send((tables.aborted(block.transaction),))
             # A commit can be visible before it reaches a synchronous standby. A second commit waits until it has.
             yield Send((), commit=True) if block.recorded_in(marks) else Rollback()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -25,8 +26,8 @@ def long_timeouts_after_termination(monkeypatch: pytest.MonkeyPatch) -> None:
     """Apply a receiver's short timeouts only until it terminates a stalled holder, because the rest must succeed."""
     terminate_stalled = PostgresSettings.terminate_stalled
 
-    def terminate_and_extend(settings: PostgresSettings, key: int) -> Statement:
-        statement = terminate_stalled(settings, key)
+    def terminate_and_extend(settings: PostgresSettings, *arguments: Any) -> Statement:
+        statement = terminate_stalled(settings, *arguments)
         settings.lock_timeout, settings.idle_timeout = 70.0, 60.0
         return statement
 

@@ -265,14 +265,13 @@ def test_standby_is_rejected(dedicated_server: LocalPostgres) -> None:
 
 
 ASYNCHRONOUS = {"synchronous_commit": "off", "wal_writer_delay": "'10s'"}
-OTHERS = {"default_transaction_read_only": "on", "default_transaction_isolation": "serializable"}
+OTHERS = {"default_transaction_isolation": "serializable"}
 
 
 @pytest.mark.parametrize("settings", [ASYNCHRONOUS, ASYNCHRONOUS | OTHERS], ids=["asynchronous", "and others"])
 def test_unsafe_transaction_defaults_are_overridden(dedicated_server: LocalPostgres, settings: dict[str, str]) -> None:
     reconfigure(dedicated_server, **settings)
     with dedicated_server.connect() as conn:
-        conn.read_only = False
         conn.execute(PostgresReceiver.migration())
 
     def crash_and_restart() -> None:

@@ -1,0 +1,105 @@
+"""What keeps a reused connection tied to one block at a time, and to a server that accepts writes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import cache
+from typing import Final, Generic, NoReturn, TypeVar
+from weakref import WeakSet
+
+import psycopg
+
+from ._settings import PostgresSettings
+from ._steps import AsyncConnection, Connection, Row, Send, Statement
+
+C = TypeVar("C", "Connection", "AsyncConnection")
+L = TypeVar("L")
+
+# Seconds. Bounds how long the receiver stays on a server after its address has moved, if nothing else reveals that.
+LIFETIME: Final = 300.0
+# Connections to a standby or a frozen database. They are not reused, because they would stay read-only after the
+# address has moved or the database was thawed. The parameters that the server reports would not do: poolers cache them.
+READ_ONLY: Final[WeakSet[Connection | AsyncConnection]] = WeakSet()
+ON_PRIMARY: Final = b"/*NO LOAD BALANCE*/ "  # Pgpool-II's prefix for a query that must not go to a standby
+PROBE: Final = Send(
+    (
+        Statement(
+            ON_PRIMARY + b"SELECT pg_backend_pid(), "
+            b"pg_is_in_recovery() OR current_setting('default_transaction_read_only')::boolean"
+        ),
+    )
+)
+# An expression that resets the role when the transaction commits. Deferred triggers still run with the block's role.
+RESET_ROLE_AT_COMMIT: Final = (
+    b"set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0), true)"
+)
+RESET_ROLE: Final = Send((Statement(b"RESET SESSION AUTHORIZATION; RESET ROLE"),), autocommit=True)
+
+_holding: Final[ContextVar[object]] = ContextVar("zkfence_single_connection", default=False)
+
+
+@dataclass(slots=True)
+class Turn(Generic[L]):
+    """Serializes the use of a single connection by all its receivers. ``holder`` is a thread or a task."""
+
+    lock: L
+    holder: object = None
+    _id: object = None
+
+    def begin(self, me: object) -> None:
+        self.holder, self._id = me, object()
+        _holding.set(self._id)  # tasks that the holder starts inherit it
+
+    def timeout_for(self, me: object, settings: PostgresSettings) -> float:
+        """A block may be waiting for a task that it started, which must fail before the server ends the session."""
+        if self.holder == me:
+            return 0
+        return settings.idle_timeout / 2 if _holding.get() is self._id else settings.lock_timeout
+
+
+def note_probe(connection: Connection | AsyncConnection, row: Row) -> bool:
+    """Record the result of `PROBE`, and return whether the connection has a dedicated server process.
+
+    A transaction pooler reports a fake backend PID. Behind one, a prepared statement could run in another session, or
+    resolve to another client's statement.
+    """
+    pid, read_only = row
+    if read_only == b"t":
+        READ_ONLY.add(connection)
+    return pid == b"%d" % connection.info.backend_pid
+
+
+def session_user(connection: Connection | AsyncConnection) -> bytes:
+    return connection.pgconn.parameter_status(b"session_authorization") or b""
+
+
+@contextlib.contextmanager
+def lent(connection: C) -> Generator[C, None, None]:
+    """Yield a second object for the connection, which fails after the ``with`` block, as do its cursors. Otherwise a
+    task that outlives its block could add statements to the transaction of the next one.
+
+    Both objects share the lock, so the receiver waits for a statement in flight, and the prepared statements.
+    """
+    kind = connection.__class__
+    loan = object.__new__(kind)
+    vars(loan).update(vars(connection))
+    try:
+        yield loan
+    finally:
+        loan.__class__ = _ended(kind)
+
+
+@cache
+def _ended(kind: type[C]) -> type[C]:
+    """Return a subclass that performs no I/O, all of which passes through ``wait``. Fetched results stay readable."""
+
+    def wait(*arguments: object, **options: object) -> NoReturn:
+        raise psycopg.OperationalError(
+            "the connection is closed, because its transaction() block has ended. Wait for all tasks and threads that "
+            "use the connection before leaving the block, for example with asyncio.TaskGroup"
+        )
+
+    return type(f"Ended{kind.__name__}", (kind,), {"closed": True, "wait": wait, "__slots__": ()})
