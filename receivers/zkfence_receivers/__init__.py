@@ -73,6 +73,7 @@ if TYPE_CHECKING:
     from ._outbox import Outbox, OutboxEntry
     from ._postgres import PostgresHandle, PostgresReceiver
     from ._redis import RedisHandle, RedisReceiver
+    from ._sql._alembic import alembic_include_object
     from ._sqlite import SqliteHandle, SqliteReceiver
     from ._urls._open import open_receiver
 
@@ -134,6 +135,7 @@ __all__ = [
     "WrongNamespace",
     "ZkfenceError",
     "admit",
+    "alembic_include_object",
     "check_name",
     "gateway",
     "open_receiver",
@@ -159,6 +161,7 @@ _LAZY_IMPORTS: Final = {
     "S3Receiver": "._object_store._s3",
     "SqliteHandle": "._sqlite",
     "SqliteReceiver": "._sqlite",
+    "alembic_include_object": "._sql._alembic",
     "gateway": "._http._gateway",
     "open_receiver": "._urls._open",
 }

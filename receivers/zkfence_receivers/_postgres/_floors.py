@@ -7,6 +7,7 @@ from typing import Final
 
 import psycopg
 
+from .._health import RESOURCE
 from .._sql._protection import REJECTIONS
 from ..words import Token
 
@@ -14,13 +15,22 @@ _STALE: Final = REJECTIONS["stale-token"]
 
 MIGRATION: Final = f"""\
 -- A resource without a mark rejects every token below the highest floor whose prefix matches the lock. The row with
--- the empty prefix matches nothing; it is rewritten whenever a floor rises. Never lower or delete a floor.
+-- the empty prefix matches nothing; it is written whenever a floor rises. Never lower or delete a row.
 CREATE TABLE IF NOT EXISTS {{floors}} (
     prefix text COLLATE "C" PRIMARY KEY,
     token  bigint NOT NULL
 );
-INSERT INTO {{floors}} VALUES ('', 0) ON CONFLICT DO NOTHING;
 GRANT SELECT ON {{floors}} TO PUBLIC;
+
+-- An unused store must be empty, or a restore or subscription into it fails on a duplicate key. Remove the rows that
+-- earlier versions left in it. The row lock waits for a rising floor, which the next statement then sees.
+IF NOT EXISTS (SELECT FROM {{marks}} WHERE resource <> '{RESOURCE}') THEN
+    DELETE FROM {{marks}} WHERE resource = '{RESOURCE}';
+    PERFORM FROM {{floors}} WHERE prefix = '' FOR UPDATE;
+    IF FOUND AND NOT EXISTS (SELECT FROM {{floors}} WHERE prefix <> '') THEN
+        DELETE FROM {{floors}} WHERE prefix = '';
+    END IF;
+END IF;
 
 -- Runs after the insertion, which may have waited for the deletion of the old mark. That mark's floor is committed.
 CREATE OR REPLACE FUNCTION {{schema}}.check_floor() RETURNS trigger
@@ -28,7 +38,8 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lowest bigint;
 BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    -- The size does not depend on the snapshot, so 0 means that no floor has ever been raised.
+    IF current_setting('transaction_isolation') <> 'read committed' AND pg_relation_size({{floors_literal}}) > 0 THEN
         -- A serialization failure if a floor has risen since the snapshot. Unlike FOR SHARE, this leaves no lock.
         INSERT INTO {{floors}} VALUES ('', 0) ON CONFLICT DO NOTHING;
     END IF;
@@ -53,6 +64,20 @@ END $$;
 IF NOT EXISTS (SELECT FROM pg_trigger JOIN pg_class AS c ON c.oid = tgrelid
         JOIN pg_namespace AS n ON n.oid = relnamespace
         WHERE nspname = {{name}} AND relname = 'marks' AND tgname = 'check_floor') THEN
+    -- Workers queue behind a waiting lock request, so wait briefly and let them run between the attempts.
+    FOR attempt IN 1..10 LOOP
+        BEGIN
+            PERFORM set_config('lock_timeout', least(50 << attempt, 3000)::text, true);
+            LOCK TABLE {{marks}} IN SHARE ROW EXCLUSIVE MODE;
+            EXIT;
+        EXCEPTION WHEN lock_not_available THEN
+            IF attempt = 10 THEN
+                RAISE lock_not_available USING MESSAGE = 'zkfence: a long transaction is using the marks. Retry later';
+            END IF;
+            PERFORM pg_sleep(attempt * 0.2);
+        END;
+    END LOOP;
+    PERFORM set_config('lock_timeout', usual_timeout, true);
     CREATE TRIGGER check_floor AFTER INSERT ON {{marks}} FOR EACH ROW EXECUTE FUNCTION {{schema}}.check_floor();
     DROP TRIGGER IF EXISTS keep_written ON {{marks}};
     CREATE TRIGGER keep_written BEFORE UPDATE OF written ON {{marks}}

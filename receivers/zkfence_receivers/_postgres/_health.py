@@ -16,7 +16,7 @@ from ._steps import Send, Statement, Steps
 
 
 def trial_commit(protocol: PostgresProtocol) -> Steps[None]:
-    """Commit a transaction that leaves no row. It has written WAL, so it waits for the disk and synchronous standbys."""
+    """Commit a transaction that leaves no row. It writes WAL, so it waits for the disk and synchronous standbys."""
     insert = protocol.tables.reserve(f"{RESOURCE}-{os.urandom(8).hex()}", Mark(Token(2**63 - 1), None, LOCK, ""))
     durable, save, undo = (each.encode() for each in (f"SELECT {KEEP_DURABLE}", "SAVEPOINT s", "ROLLBACK TO s"))
     try:

@@ -60,6 +60,8 @@ END $zkfence$;
 _DECLARATIONS: Final = """
     store text := quote_ident({schema});
     key text;
+    types regtype[];
+    cast_to_text text;
     old_name text := {old};
     new_name text := {new};"""
 _CHECKS: Final = f"""
@@ -73,12 +75,17 @@ _CHECKS: Final = f"""
     END IF;
     FOREACH key IN ARRAY ARRAY[{{columns}}]::text[] LOOP
         -- The text of other types depends on session settings, or differs from what a worker would write.
-        IF NOT EXISTS (SELECT FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid
-                WHERE attrelid = target AND attname = key AND attnum > 0 AND (typcategory IN ('S', 'E')
-                    OR ARRAY[t.oid, typbasetype]::regtype[] && '{{{{int2,int4,int8,numeric,uuid}}}}')) THEN
+        SELECT ARRAY[t.oid, typbasetype] INTO types FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid
+            WHERE attrelid = target AND attname = key AND attnum > 0 AND (typcategory IN ('S', 'E')
+                OR ARRAY[t.oid, typbasetype]::regtype[] && '{{{{int2,int4,int8,numeric,uuid,date}}}}');
+        IF NOT FOUND THEN
             RAISE SQLSTATE '{_INVALID}' USING MESSAGE = format('%s has no column %I of an integer, numeric, string, '
-                'uuid or enum type. Check the name; for a key of another type, add a generated text column',
-                target, key);
+                'uuid, date or enum type. Check the name; for a key of another type, add a generated column with an '
+                'immutable expression, such as (created AT TIME ZONE ''UTC'')::date', target, key);
+        ELSIF 'date'::regtype = ANY (types) THEN  -- JSON has the ISO format whatever DateStyle is
+            cast_to_text := '."' || replace(key, '"', '""') || '"::text';
+            old_name := replace(old_name, 'OLD' || cast_to_text, format('btrim(to_json(OLD.%I)::text, ''"'')', key));
+            new_name := replace(new_name, 'NEW' || cast_to_text, format('btrim(to_json(NEW.%I)::text, ''"'')', key));
         END IF;
     END LOOP;"""  # noqa: S608
 # Partitions inherit the row triggers of their parent, but not the one for TRUNCATE.
@@ -92,7 +99,8 @@ _CREATE: Final = f"""
             CASE event WHEN 'truncate' THEN {{whole}} WHEN 'insert' THEN new_name ELSE old_name END,
             CASE event WHEN 'truncate' THEN {{whole}} WHEN 'delete' THEN old_name ELSE new_name END, {{template}});
     END LOOP;"""  # noqa: S608
-# Selects each top-level protected table, its triggers' arguments, and any missing or disabled triggers.
+# Selects each top-level protected table, its triggers' arguments, any missing or disabled triggers, and whether
+# the only ones are the TRUNCATE triggers that new partitions lack.
 _LIST: Final = f"""
     WITH RECURSIVE ours AS (
         SELECT tgrelid, tgname, tgargs, tgenabled FROM pg_trigger JOIN pg_proc AS p ON p.oid = tgfoid
@@ -105,7 +113,8 @@ _LIST: Final = f"""
     SELECT convert_to(root::regclass::text, 'UTF8'), (SELECT tgargs FROM ours WHERE tgrelid = root LIMIT 1),
         convert_to(string_agg('zkfence_' || event || ' on ' || member::regclass || CASE WHEN tgname IS NULL
             THEN ' is missing' WHEN tgenabled IN ('D', 'R') THEN ' is disabled' END, ', ' ORDER BY member, event
-        ), 'UTF8')
+        ), 'UTF8'), bool_and(CASE WHEN tgname IS NULL THEN event = 'truncate' AND member <> root
+            ELSE tgenabled IN ('O', 'A') END)::text
     FROM tree CROSS JOIN {_EVENTS} AS event LEFT JOIN ours ON tgrelid = member AND tgname = 'zkfence_' || event
     GROUP BY root ORDER BY 1"""  # noqa: S608
 
@@ -151,10 +160,14 @@ def alter(protocol: PostgresProtocol, sql: str) -> Steps[None]:
 def protected_tables(protocol: PostgresProtocol) -> Steps[list[ProtectedTable]]:
     tables = []
     for row in (yield from protocol.query("", protocol.tables.statement(_LIST))):
-        table, arguments, inactive = (b"" if column is None else column for column in row)
+        table, arguments, inactive, rows_protected = (b"" if column is None else column for column in row)
         resource, audit, _ = arguments.decode().split("\0")
-        problem = f"trigger {inactive.decode()}. Protect the table again" if inactive else None
-        tables.append(ProtectedTable(table.decode(), from_ascii(resource), audit == "true", problem))
+        problem = warning = None
+        if rows_protected != b"true":
+            problem = f"trigger {inactive.decode()}. Protect the table again"
+        elif inactive:
+            warning = f"trigger {inactive.decode()}, so a TRUNCATE there is not checked. Protect the table again"
+        tables.append(ProtectedTable(table.decode(), from_ascii(resource), audit == "true", problem, warning))
     return tables
 
 

@@ -222,7 +222,10 @@ BEGIN
     END IF;
     IF strpos(reported, ',' || protected::oid || ',') = 0 THEN
         reported := set_config('zkfence.reported', reported || protected::oid || ',', true);
-        INSERT INTO {{schema}}.unfenced_writes (table_name, resource) VALUES (protected, missing);
+        -- The id comes from the clock, because the column's sequence would replace the writer's lastval().
+        INSERT INTO {{schema}}.unfenced_writes (id, table_name, resource) OVERRIDING SYSTEM VALUE
+            VALUES ((extract(epoch FROM clock_timestamp()) * 1e6)::bigint * 1000 + mod(pg_backend_pid(), 1000),
+                protected, missing) ON CONFLICT DO NOTHING;
     END IF;
     RETURN false;
 END $$;

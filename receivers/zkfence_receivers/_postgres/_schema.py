@@ -23,11 +23,25 @@ _NAMES: Final = ("marks", "data", "resets", "outbox", "floors", "write_next")
 _MIGRATION: Final = """\
 -- zkfence: marks, data and the reset log. This migration is idempotent. It is a single statement, so it is atomic both
 -- on its own and inside a migration tool's transaction.
-DO $migration$ BEGIN
+DO $migration$ DECLARE
+    store text := quote_ident({name}) || '.';
+    lost text;
+    witness text;
+    usual_timeout text := current_setting('lock_timeout');
+BEGIN
 PERFORM pg_advisory_xact_lock(7305450180911529061);  -- serializes concurrent migrations
 
 -- CREATE SCHEMA IF NOT EXISTS requires the CREATE privilege even if the schema exists.
 IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN CREATE SCHEMA {schema}; END IF;
+
+-- A function that has outlived its table shows that the table was dropped. An empty one would accept stale holders.
+FOR lost, witness IN VALUES ('marks', 'write_next'), ('data', 'write_next'), ('floors', 'check_floor') LOOP
+    IF to_regclass(store || lost) IS NULL AND to_regproc(store || witness) IS NOT NULL THEN
+        RAISE undefined_table USING MESSAGE = concat('zkfence: the table ', store, lost, ' was dropped. Restore it ',
+            'from a backup. To accept the loss instead, stop all workers, discard saved stamps, and run DROP FUNCTION ',
+            store, witness, ' CASCADE');
+    END IF;
+END LOOP;
 
 -- The high-water marks. Never delete a row by hand: stale holders would be accepted again. In names, '%' and all
 -- outside printable ASCII is percent-encoded UTF-8. Names are compared bytewise in every locale. There are no CHECK
@@ -70,8 +84,11 @@ CREATE TABLE IF NOT EXISTS {outbox} (
     sent     timestamptz,
     answer   bytea
 );
-CREATE INDEX IF NOT EXISTS outbox_waiting ON {outbox} (id) WHERE sent IS NULL;
-CREATE INDEX IF NOT EXISTS outbox_failed ON {outbox} (resource) WHERE due IS NOT NULL;
+-- CREATE INDEX IF NOT EXISTS locks the table even if the index exists, which deadlocks with workers.
+IF to_regclass(store || 'outbox_waiting') IS NULL OR to_regclass(store || 'outbox_failed') IS NULL THEN
+    CREATE INDEX IF NOT EXISTS outbox_waiting ON {outbox} (id) WHERE sent IS NULL;
+    CREATE INDEX IF NOT EXISTS outbox_failed ON {outbox} (resource) WHERE due IS NOT NULL;
+END IF;
 
 -- Applies a holder's next write in one round trip. The receiver has already checked it against a cached mark, so this
 -- function only verifies that the mark is unchanged.
@@ -171,7 +188,7 @@ class Tables:
         quoted = {name: sql.Identifier(schema, name).as_string(None) for name in _NAMES}
         name = sql.Literal(schema).as_string(None)
         self._names = {"schema": sql.Identifier(schema).as_string(None), "name": name, **quoted}
-        self._names["marks_literal"] = sql.Literal(quoted["marks"]).as_string(None)
+        self._names |= {f"{each}_literal": sql.Literal(quoted[each]).as_string(None) for each in ("marks", "floors")}
         # Statements with parameters need "%" escaped as "%%".
         self._escaped = {name: text.replace("%", "%%") for name, text in self._names.items()}
         self._queries: dict[str, bytes] = {}

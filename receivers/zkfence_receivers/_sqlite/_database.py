@@ -8,7 +8,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import quote
@@ -28,6 +28,7 @@ Files: TypeAlias = "tuple[Identity, ...]"  # the database, -wal and -shm files
 DirectoryState: TypeAlias = "tuple[int, int, int]"  # device, inode, ctime in nanoseconds
 _MIN_DELAY: Final = 0.0005  # seconds; exponential backoff while another process holds the lock
 _MAX_DELAY: Final = 0.002  # short, because a heavily used lock is free only briefly
+_WITNESS_WAIT: Final = 0.5  # seconds
 # Timestamp resolution in nanoseconds: a kernel clock tick, or two seconds on the oldest file systems.
 _CLOCK_TICK: Final = 20_000_000
 _COARSE_TICK: Final = 2 * 10**9
@@ -87,18 +88,28 @@ class DatabaseFile:
                 raise self._unsafe(f"{path} is read-only for this user")
 
     def create_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
-        """Create any missing tables atomically. Raises `UnsafeStore` if they have a newer format."""
+        """Create any missing tables atomically. Raises `UnsafeStore` if they were dropped or have a newer format."""
         if not self.retry(lambda: self.has_tables(connection), self.path, deadline):
-            self.begin(connection, self.path, deadline)
-            _tables.create(connection)
-            connection.execute("COMMIT")
+            self._run_script(connection, _tables.MIGRATION + _tables.ADD_WITNESS, deadline)
             self.has_tables(connection)
+            return
+        with suppress(StoreBusy, sqlite3.Error):  # opening needs no write lock, so leave it to the next receiver
+            if _tables.WITNESS not in _tables.objects(connection):
+                self._run_script(connection, _tables.ADD_WITNESS, min(deadline, time.monotonic() + _WITNESS_WAIT))
+
+    def _run_script(self, connection: sqlite3.Connection, script: str, deadline: float) -> None:
+        self.begin(connection, self.path, deadline)
+        _tables.run_script(connection, script)
+        connection.execute("COMMIT")
 
     def connect(self, deadline: float, *, private: bool = False, prepare: Prepare | None = None) -> Connection:
         """Open a connection in WAL mode with synchronous commits. ``prepare`` runs before those settings are applied.
 
         A ``private`` connection is bound to one thread and caches no statements, so an authorizer sees every execution.
         """
+        # Opening a missing or replaced file would delete the old file's WAL, or copy it into the new file.
+        if self._identity is not None and _identity_of(self.path) != self._identity:
+            raise self._replaced(self.path)
         connection = sqlite3.connect(
             f"file:{quote(os.fsencode(self.path))}?mode=rwc",  # the path may not be valid UTF-8
             uri=True,
@@ -143,12 +154,7 @@ class DatabaseFile:
             return
         cacheable = is_settled(directory)
         if tuple(map(_identity_of, self._paths)) != connection.files:
-            raise StoreFailed(
-                resource,
-                f"{resource!r}: the database {self.path}, or its -wal or -shm file, was moved, removed or replaced "
-                "while in use. Nothing was changed. Stop every process that uses the database before changing these "
-                "files, and restart them afterwards",
-            )
+            raise self._replaced(resource)
         if cacheable:
             connection.directory = directory
 
@@ -209,6 +215,14 @@ class DatabaseFile:
                 "version of zkfence that created them, or a newer one"
             )
         return version is not None
+
+    def _replaced(self, resource: str) -> StoreFailed:
+        return StoreFailed(
+            resource,
+            f"{resource!r}: the database {self.path}, or its -wal or -shm file, was moved, removed or replaced while "
+            "in use. Nothing was changed. Stop every process that uses the database before changing these files, and "
+            "restart them afterwards",
+        )
 
     def _unsafe(self, reason: str) -> UnsafeStore:
         return UnsafeStore(self.path, f"the database {self.path} cannot be used safely: {reason}")

@@ -6,6 +6,7 @@ import sqlite3
 from typing import Final
 
 from ..words import Token
+from ._tables import objects
 
 _FLOOR: Final = "(SELECT max(token) FROM zkfence_floors WHERE instr(CAST(new.lock AS BLOB), CAST(prefix AS BLOB)) = 1)"
 _CREATE: Final = (
@@ -15,7 +16,6 @@ _CREATE: Final = (
         UPDATE zkfence_marks SET written = {_FLOOR} - 1 WHERE resource = new.resource AND written IS NULL;
     END""",  # noqa: S608
 )
-_EXISTS: Final = "SELECT 1 FROM main.sqlite_master WHERE name = 'zkfence_floors'"
 _READ: Final = "SELECT prefix, token FROM main.zkfence_floors"
 _RAISE: Final = (
     "INSERT INTO main.zkfence_floors VALUES (?1, ?2) ON CONFLICT (prefix) DO UPDATE SET token = max(token, ?2)"
@@ -29,12 +29,14 @@ _DELETE: Final = f"DELETE FROM main.zkfence_marks WHERE resource > ?3 AND resour
 
 
 def floors(connection: sqlite3.Connection) -> dict[str, Token]:
-    if connection.execute(_EXISTS).fetchone() is None:
+    """Return the floors. Every request that finds no mark calls this, so it also detects dropped tables."""
+    if "zkfence_floors" not in objects(connection):
         return {}
     return {prefix: Token(token) for prefix, token in connection.execute(_READ)}
 
 
 def raise_floor(connection: sqlite3.Connection, prefix: str, floor: Token) -> Token:
+    objects(connection)  # never replace a dropped table with an empty one
     for statement in _CREATE:
         connection.execute(statement)
     connection.execute(_RAISE, (prefix, int(floor)))

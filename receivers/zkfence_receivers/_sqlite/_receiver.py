@@ -238,6 +238,7 @@ class SqliteReceiver(Receiver):
                     connection.rollback()
                     marks = [_tables.read_state(connection, name).mark for name in resources]
                     block.resolve(marks, list(map(partial(_floor, connection), requests, marks)), None, by_user=True)
+                self._database.check_files(resource, connection)
                 _commit(connection, requests[0])
 
     def _check_health(self) -> None:

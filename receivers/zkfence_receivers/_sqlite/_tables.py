@@ -12,10 +12,11 @@ from functools import lru_cache
 from typing import Final
 
 from .._receiver import Request, Reset
-from ..words import MAX_OP, InvalidToken, Mark, MarkCorrupt, Mode, Token, encode_component
+from ..words import MAX_OP, InvalidToken, Mark, MarkCorrupt, Mode, Token, UnsafeStore, encode_component
 
 FORMAT: Final = 1
-TABLES: Final = frozenset({"zkfence_format", "zkfence_marks", "zkfence_data", "zkfence_resets", "zkfence_floors"})
+WITNESS: Final = "zkfence_witness"
+TABLES: Final = frozenset({WITNESS, *(f"zkfence_{name}" for name in ("format", "marks", "data", "resets", "floors"))})
 
 MIGRATION: Final = """\
 -- zkfence: marks and data of fenced resources. A resource's name is percent-encoded: 'reports/7' is 'reports%2F7'.
@@ -43,6 +44,13 @@ CREATE TABLE IF NOT EXISTS main.zkfence_resets (
     record TEXT NOT NULL
 );
 INSERT OR IGNORE INTO main.zkfence_format (version) VALUES (1);
+"""
+# Tools that drop unknown tables leave views alone, and a table's triggers do not return if it is created again. A view
+# without the triggers therefore shows that a table was lost.
+ADD_WITNESS: Final = f"""\
+CREATE VIEW IF NOT EXISTS main.{WITNESS} AS SELECT 'detects dropped zkfence tables' AS purpose;
+CREATE TRIGGER IF NOT EXISTS main.zkfence_marks_witness AFTER DELETE ON zkfence_marks WHEN 0 BEGIN SELECT 1; END;
+CREATE TRIGGER IF NOT EXISTS main.zkfence_data_witness AFTER DELETE ON zkfence_data WHEN 0 BEGIN SELECT 1; END;
 """
 
 _MARK: Final = "m.v, m.token, m.written, m.lock, m.holder, m.op, m.digest, m.reply"
@@ -78,7 +86,7 @@ INSERT INTO main.zkfence_data (resource, data) VALUES (?1, ?2) ON CONFLICT (reso
 """
 _DELETE_DATA: Final = "DELETE FROM main.zkfence_data WHERE resource = ?1"
 _PUT_RESET: Final = "INSERT INTO main.zkfence_resets (resource, record) VALUES (?1, ?2)"
-_HAS_FORMAT: Final = "SELECT count(*) FROM main.sqlite_master WHERE type = 'table' AND name = 'zkfence_format'"
+_OBJECTS: Final = "SELECT name FROM main.sqlite_master WHERE name GLOB 'zkfence_*'"
 _FORMAT: Final = "SELECT max(version) FROM main.zkfence_format"
 
 _key: Final = lru_cache(1024)(encode_component)
@@ -140,9 +148,26 @@ def touch(connection: sqlite3.Connection) -> None:
     connection.execute("INSERT OR REPLACE INTO main.zkfence_format SELECT version FROM main.zkfence_format")
 
 
+def objects(connection: sqlite3.Connection) -> set[str]:
+    """Return the names of zkfence's tables, views and triggers. Raises `UnsafeStore` if a table was dropped."""
+    names = {name for (name,) in connection.execute(_OBJECTS)}
+    if WITNESS in names and not names >= {"zkfence_marks_witness", "zkfence_data_witness"}:
+        lost, witness = "zkfence_marks or zkfence_data", f"VIEW {WITNESS}"
+    elif "zkfence_check_floor" in names and "zkfence_floors" not in names:
+        lost, witness = "zkfence_floors", "TRIGGER zkfence_check_floor"
+    else:
+        return names
+    raise UnsafeStore(
+        "",
+        f"the table {lost} was dropped, perhaps by a migration tool, so stale holders could be accepted. Restore the "
+        f"database from a backup. To accept the loss instead, stop all workers, discard saved stamps, and run DROP "
+        f"{witness} and the SQL from `zkfence receiver sqlite migration`",
+    )
+
+
 def format_of(connection: sqlite3.Connection) -> int | None:
     """Return the schema version, or ``None`` if the tables do not exist. Raises ValueError if it is invalid."""
-    if not connection.execute(_HAS_FORMAT).fetchone()[0]:
+    if "zkfence_format" not in objects(connection):
         return None
     version = connection.execute(_FORMAT).fetchone()[0]
     if type(version) is not int:
@@ -150,10 +175,10 @@ def format_of(connection: sqlite3.Connection) -> int | None:
     return version
 
 
-def create(connection: sqlite3.Connection) -> None:
-    """Run the migration in the open transaction. ``executescript`` would commit that transaction first."""
+def run_script(connection: sqlite3.Connection, script: str) -> None:
+    """Run statements in the open transaction. ``executescript`` would commit that transaction first."""
     statement = ""
-    for line in MIGRATION.splitlines(keepends=True):
+    for line in script.splitlines(keepends=True):
         statement += line
         if sqlite3.complete_statement(statement):
             connection.execute(statement)

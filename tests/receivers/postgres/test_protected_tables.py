@@ -261,8 +261,8 @@ def test_existing_and_new_partitions_are_protected(bench: Bench, store: Postgres
     assert_requires(bench, "INSERT INTO early VALUES (1)", "part-1")
     assert_requires(bench, "INSERT INTO late (id) VALUES (2)", "part-2")
     assert_requires(bench, "UPDATE parts SET id = 3 WHERE id = 1", "part-1", "part-3")
-    problem = "trigger zkfence_truncate on late is missing. Protect the table again"
-    assert store._protected_tables()[1:] == [ProtectedTable("parts", "part-{id}", False, problem)]
+    [parts] = store._protected_tables()[1:]
+    assert (parts.problem, "zkfence_truncate on late is missing" in parts.warning) == (None, True)
     store.protect("parts", resource="part-{id}")
     for table in ("parts", "early", "late"):
         with rejected():
@@ -382,12 +382,12 @@ def test_disabled_and_missing_triggers_are_reported_and_restored(bench: Bench, s
 
 
 def test_invalid_input_keeps_existing_protection(bench: Bench, store: PostgresReceiver) -> None:
-    bench.sql("ALTER TABLE orders ADD day date, ADD at timestamptz, ADD share float, ADD raw bytea, ADD tags text[]")
+    bench.sql("ALTER TABLE orders ADD at timestamptz, ADD share float, ADD raw bytea, ADD tags text[]")
     bench.sql("CREATE VIEW recent AS SELECT * FROM orders")
     for table in ("missing", "recent", "orders; SELECT", "a.b.c.d", "a.b.c", '"', "", "marks", None):
         with pytest.raises(ValueError, match="table"):
             store.protect(table, resource="r")
-    for column in ("missing", "ID", "xmin", "day", "at", "share", "raw", "tags"):
+    for column in ("missing", "ID", "xmin", "at", "share", "raw", "tags"):
         with pytest.raises(ValueError, match=f'no column "?{column}'):
             store.protect("orders", resource=f"order-{{{column}}}")
     for template in ("", "order-{}", "order-{id", "order-{id:05}", "order-{id!r}", "\0", None):

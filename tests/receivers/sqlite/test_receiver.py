@@ -168,6 +168,7 @@ def test_exported_migration_matches_automatic_schema(tmp_path: Path) -> None:
         ("theirs.db", lambda path: run_script(path, SqliteReceiver.migration() * 2)),  # The script is idempotent.
     ):
         make(tmp_path / name)
+        SqliteReceiver(tmp_path / name).close()  # adds the objects that detect a dropped table
         with contextlib.closing(sqlite3.connect(tmp_path / name)) as direct:
             schemas.append(direct.execute("SELECT name, sql FROM sqlite_master ORDER BY name").fetchall())
             assert direct.execute("SELECT version FROM zkfence_format").fetchall() == [(1,)]

@@ -79,7 +79,7 @@ class SqliteStore(StoreAdapter):
 
         try:
             with closing(sqlite3.connect(f"{self._file.resolve().as_uri()}?mode=rw", uri=True)) as database:
-                tables = database.execute("SELECT 1 FROM sqlite_master WHERE name = 'zkfence_format'")
+                tables = database.execute("SELECT 1 FROM sqlite_master WHERE name GLOB 'zkfence_*'")
                 return tables.fetchone() is None
         except sqlite3.Error:
             return False
