@@ -10,6 +10,8 @@
 - ``_orm_connection``: runs a block on a SQLAlchemy or Django connection.
 - ``_routines``: the stored procedures, which fence any client and guard protected tables.
 - ``_protected_tables``: creates, removes and lists the triggers of protected tables.
+- ``_upgrade``: installs and upgrades the routines, and detects lost tables.
+- ``_maintenance``: takes exclusive locks without stalling workers.
 - ``_tables``, ``_outbox_table``: tables and SQL statements.
 - ``_floors``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.

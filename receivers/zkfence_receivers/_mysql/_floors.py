@@ -6,19 +6,23 @@ from __future__ import annotations
 
 import contextlib
 import re
+import uuid
 from collections.abc import Iterator
 from typing import Any, Final
 
 import pymysql
 from pymysql.constants import ER
 
+from .._health import RESOURCE
 from .._receiver import Request
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import REJECTIONS
-from ..words import Mark, MarkCorrupt, StaleToken, StoreFailed, Token
+from ..words import Action, Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token
 from . import _tables
 from ._connections import MySQLSession, MySQLSessionPool
-from ._errors import code_of, is_retryable
+from ._errors import code_of, is_lock_timeout
+from ._maintenance import run_with_short_waits
+from ._protected_tables import admin_session
 from ._routines import FIRST_ERROR
 from ._settings import MySQLSettings
 
@@ -30,6 +34,9 @@ CREATE TABLE IF NOT EXISTS zkfence_floors (
     prefix varbinary(512) NOT NULL PRIMARY KEY,
     token  bigint NOT NULL
 ) ENGINE = InnoDB"""
+# Counts deleted marks, so that ``zkfence_fence`` can tell whether a snapshot is older than a retirement.
+_RETIREMENTS: Final = """\
+CREATE TABLE IF NOT EXISTS zkfence_retirements (id tinyint PRIMARY KEY, marks bigint NOT NULL) ENGINE = InnoDB"""
 # The caller has locked the resource's row, so any retirement of an earlier mark has committed, and so has its floor. A
 # locking read sees that floor at every isolation level.
 _CHECK: Final = f"""\
@@ -51,19 +58,25 @@ BEGIN
     END IF;
 END"""
 # A claim inserts an empty row and then updates it. Only a transaction() block inserts a complete mark, and that mark
-# already records a write, so the insert trigger does not need to change it.
+# already records a write, so the insert trigger does not need to change it. It exempts a session that has run
+# mysqldump's header, because a dump has the floors first, and then marks that may be below them.
 _TRIGGERS: Final = (
     """\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_insert AFTER INSERT ON zkfence_resources FOR EACH ROW
-BEGIN
+zkfence_v2: BEGIN
     DECLARE mark BLOB DEFAULT NEW.mark;
-    IF mark IS NOT NULL THEN CALL zkfence_check_floor(mark); END IF;
+    IF mark IS NOT NULL AND (@@foreign_key_checks
+        OR ISNULL(@old_foreign_key_checks) OR ISNULL(@old_character_set_client) OR ISNULL(@old_sql_mode))
+    THEN CALL zkfence_check_floor(mark); END IF;
 END""",
     """\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_update BEFORE UPDATE ON zkfence_resources FOR EACH ROW
 IF OLD.mark IS NULL AND NEW.mark IS NOT NULL THEN CALL zkfence_check_floor(NEW.mark); END IF""",
 )
-STATEMENTS: Final = (_TABLE, _CHECK, *_TRIGGERS)
+_COUNT: Final = """\
+CREATE TRIGGER IF NOT EXISTS zkfence_floor_delete AFTER DELETE ON zkfence_resources FOR EACH ROW
+INSERT INTO zkfence_retirements VALUES (1, 1) ON DUPLICATE KEY UPDATE marks = marks + 1"""
+STATEMENTS: Final = (_TABLE, _RETIREMENTS, _CHECK, *_TRIGGERS, _COUNT)
 
 _INSTALLED: Final = """
 SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE()
@@ -112,6 +125,17 @@ def check_triggers(sessions: MySQLSessionPool) -> None:
         )
 
 
+def check_enforced(sessions: MySQLSessionPool, settings: MySQLSettings) -> None:
+    """Raise `StoreFailed` if a stale token passes a floor. A probe needs no privilege to see the triggers."""
+    if prefix := next((prefix for prefix, floor in floors(sessions).items() if floor > 1), None):
+        request = Request(f"{RESOURCE}-{uuid.uuid4().hex}", Action.CLAIM, Stamp(Token(1), prefix))
+        with admin_session(sessions) as session:
+            session.run_all("START TRANSACTION", settings.render(_tables.ENSURE_ROW, request.resource.encode()))
+            if floor_above(session, settings, request) is None:
+                raise StoreFailed("", "the floors have lost their triggers. Run migrate(routines=True)")
+            session.run("ROLLBACK")
+
+
 def floors(sessions: MySQLSessionPool) -> dict[str, Token]:
     try:
         return {bytes(prefix).decode(): Token(int(token)) for prefix, token in _run(sessions, _READ).fetchall()}
@@ -148,16 +172,16 @@ def retire(sessions: MySQLSessionPool, prefix: str) -> Iterator[int]:
         yield _run(sessions, statement, *batch, *batch.values()).rowcount
 
 
-def _run(sessions: MySQLSessionPool, statement: str, *parameters: object, attempts: int = 5) -> Any:
-    """Run and commit one idempotent statement, retrying after a conflict."""
+def _run(sessions: MySQLSessionPool, statement: str, *parameters: object) -> Any:
+    """Run and commit one idempotent statement."""
     try:
         with sessions.borrow() as session:
-            return session.run_first(statement, *parameters)
+            if statement.lstrip().startswith("SELECT"):
+                return session.run_first(statement, *parameters)
+            session.run_first("DO 0")
+            return run_with_short_waits(session, statement, *parameters)
     except (pymysql.Error, ConnectionLost, Unreachable) as error:
-        if is_retryable(error) and attempts > 1:
-            return _run(sessions, statement, *parameters, attempts=attempts - 1)
-        raise StoreFailed(
-            "",
-            "the retirement was interrupted, and is safe to repeat. The user needs SELECT, INSERT and UPDATE on "
-            f"zkfence_floors, and DELETE on zkfence_resources ({error})",
-        ) from error
+        advice = "The user needs SELECT, INSERT and UPDATE on zkfence_floors, and DELETE on zkfence_resources"
+        if is_lock_timeout(error):
+            advice = "It gave way to a long transaction. If that recurs, increase lock_timeout"
+        raise StoreFailed("", f"the retirement was interrupted, and is safe to repeat. {advice} ({error})") from error

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
 import warnings
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final
 
 import pymysql
@@ -14,10 +15,10 @@ import pymysql
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import ProtectedTable, Template
 from ..words import StoreFailed
-from . import _floors
-from ._connections import MySQLSessionPool
+from ._connections import MySQLSession, MySQLSessionPool
 from ._errors import code_of
-from ._routines import STATEMENTS, UNSUITABLE_TABLE
+from ._maintenance import escaped
+from ._routines import UNSUITABLE_TABLE
 from ._settings import text_of
 
 # The old row is checked before the change. The new row is checked after the change, because AUTO_INCREMENT, generated
@@ -28,7 +29,7 @@ _TRIGGERS: Final = {
     "insert": ("AFTER", "INSERT", "NEW"),
     "rekey": ("AFTER", "UPDATE", "NEW"),
 }
-_OWN_TABLES: Final = ("zkfence_resources", "zkfence_resets", "zkfence_bypasses", "zkfence_unfenced_writes")
+_OWN_TABLES: Final = re.compile("zkfence_(resources|resets|retirements|bypasses|bypass_words|unfenced_writes)")
 _NO_ROUTINE: Final = 1305
 _NO_EXECUTE: Final = 1370
 _ADVICE: Final = {
@@ -48,23 +49,24 @@ WHERE constraint_schema = DATABASE()
 AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))"""
 _ARGUMENTS: Final = re.compile(r"CALL zkfence_guard\(X?'[^']*', (X?)'([^']*)', (TRUE|FALSE),")
 _PREFIX: Final = re.compile(r"zkfence_[0-9a-f]{16}_")
-
-
-def install(sessions: MySQLSessionPool) -> None:
-    _run(sessions, (*STATEMENTS, *_floors.STATEMENTS))
+_KIND: Final = re.compile(f".*?({'|'.join(_TRIGGERS)})(_spare)?.*")  # gh-ost adds a suffix to the names
 
 
 def protect_sql(table: str, resource: str, audit: bool) -> str:
-    return "".join(f"{each};\n" for each in _protect_statements(table, _prefix(table), resource, audit))
+    return "".join(f"{each};\n" for each in _protect_statements(table, resource, audit))
 
 
 def unprotect_sql(table: str) -> str:
-    return "".join(f"{each};\n" for each in _unprotect_statements(table, _prefix(table)))
+    return "".join(f"{each};\n" for each in _unprotect_statements(table))
 
 
 def protect(sessions: MySQLSessionPool, table: str, resource: str, audit: bool) -> None:
     protected = _triggers(sessions)
-    _run(sessions, _protect_statements(table, _prefix(table, protected.get(table, ())), resource, audit))
+    existing = protected.get(table, {})
+    for other, triggers in protected.items():
+        if existing and other != table and _prefix(other, triggers) == _prefix(table, existing):
+            raise ValueError(f"{table!r} and {other!r} have copies of the same triggers. Drop or unprotect the old one")
+    _run(sessions, _protect_statements(table, resource, audit, existing))
     for child, parent in _names(sessions, _CASCADES):
         if child == table and parent != table and parent not in protected:
             warnings.warn(
@@ -75,7 +77,7 @@ def protect(sessions: MySQLSessionPool, table: str, resource: str, audit: bool) 
 
 
 def unprotect(sessions: MySQLSessionPool, table: str) -> None:
-    _run(sessions, _unprotect_statements(table, _prefix(table, _triggers(sessions).get(table, ()))))
+    _run(sessions, _unprotect_statements(table, _triggers(sessions).get(table, {})))
 
 
 def protected_tables(sessions: MySQLSessionPool) -> list[ProtectedTable]:
@@ -84,12 +86,12 @@ def protected_tables(sessions: MySQLSessionPool) -> list[ProtectedTable]:
     for table, triggers in sorted(_triggers(sessions).items()):
         settings = sorted(set(triggers.values()))
         resource, audit = settings[0]
-        prefix = _prefix(table, triggers)
+        kinds = sorted(_KIND.sub(r"\1\2", name) for name in triggers)
         problem = None
-        if len(settings) > 1 or triggers.keys() != {prefix + kind for kind in _TRIGGERS}:
+        if len(settings) > 1 or kinds != sorted(_TRIGGERS):
             problem = "its triggers are incomplete or differ. Call protect() again"
         try:
-            _run(sessions, _check_statements(table, prefix, Template.parse(resource)))
+            _run(sessions, _check_statements(table, triggers, Template.parse(resource).columns))
         except ValueError as error:
             problem = str(error)
         except StoreFailed as error:
@@ -102,7 +104,7 @@ def protected_tables(sessions: MySQLSessionPool) -> list[ProtectedTable]:
     return found
 
 
-def _protect_statements(table: str, prefix: str, resource: str, audit: bool) -> list[str]:
+def _protect_statements(table: str, resource: str, audit: bool, existing: Collection[str] = ()) -> list[str]:
     """Return the statements that create the triggers. Each body is one statement, so no DELIMITER is needed.
 
     MySQL cannot replace a trigger atomically, so a temporary copy protects the table, even if the script is aborted.
@@ -110,7 +112,7 @@ def _protect_statements(table: str, prefix: str, resource: str, audit: bool) -> 
     template = Template.parse(resource)
     if not isinstance(audit, bool):
         raise TypeError(f"audit must be True or False, got {audit!r}")
-    statements = _check_statements(table, prefix, template)
+    prefix, statements = _prefix(table, existing), _check_statements(table, existing, template.columns)
     for kind, (timing, event, row) in _TRIGGERS.items():
         name = _resource_of(template, row)
         needed = f"NOT ({name} <=> {_resource_of(template, 'OLD')})" if kind == "rekey" else "TRUE"
@@ -122,18 +124,26 @@ def _protect_statements(table: str, prefix: str, resource: str, audit: bool) -> 
             f"CREATE TRIGGER {prefix}{kind} {definition}",
             f"DROP TRIGGER {prefix}{kind}_spare",
         ]
-    return statements
+    return statements + _drop(name for name in existing if name.removeprefix(prefix) not in _TRIGGERS)
 
 
-def _unprotect_statements(table: str, prefix: str) -> list[str]:
-    drops = [f"DROP TRIGGER IF EXISTS {prefix}{kind}{spare}" for kind in _TRIGGERS for spare in ("", "_spare")]
-    return [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', NULL)", *drops]
+def _unprotect_statements(table: str, existing: Collection[str] = ()) -> list[str]:
+    names = existing or [f"{_prefix(table)}{kind}{spare}" for kind in _TRIGGERS for spare in ("", "_spare")]
+    return [_check_table(table, existing, "NULL"), *_drop(names)]
 
 
-def _check_statements(table: str, prefix: str, template: Template) -> list[str]:
+def _drop(triggers: Iterable[str]) -> list[str]:
+    return [f"DROP TRIGGER IF EXISTS {_quoted(name)}" for name in triggers]
+
+
+def _check_table(table: str, existing: Collection[str], column: str) -> str:
+    """Return the call that checks a table. Unless its triggers are known, they must have the default names."""
+    return f"CALL zkfence_check_table({_literal(table)}, {'NULL' if existing else repr(_prefix(table))}, {column})"
+
+
+def _check_statements(table: str, existing: Collection[str], columns: Iterable[str]) -> list[str]:
     """Return the checks to run first, because a trigger with an unusable procedure would make every write fail."""
-    columns = [_literal(column) for column in template.columns] or ["''"]
-    checks = [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', {column})" for column in columns]
+    checks = [_check_table(table, existing, column) for column in [*map(_literal, columns)] or ["''"]]
     return ["CALL zkfence_guard(NULL, NULL, FALSE, NULL, FALSE, NULL)", *checks]
 
 
@@ -163,7 +173,7 @@ def _prefix(table: str, triggers: Iterable[str] = ()) -> str:
     """Return the prefix of a table's trigger names. The table name is hashed, because trigger names are limited in
     length and must be unique in the database. A renamed table keeps the prefix of its existing ``triggers``.
     """
-    if table in _OWN_TABLES:
+    if _OWN_TABLES.fullmatch(str(table)):
         raise ValueError(f"{table} belongs to the receiver and cannot be protected; pass one of your own tables")
     default = f"zkfence_{hashlib.sha256(_quoted(table).encode()).hexdigest()[:16]}_"
     return next((found[0] for name in triggers if (found := _PREFIX.match(name))), default)
@@ -183,13 +193,17 @@ def _names(sessions: MySQLSessionPool, query: str) -> list[list[str]]:
 
 
 def _run(sessions: MySQLSessionPool, statements: Iterable[str]) -> Any:
+    with admin_session(sessions) as session:
+        return [session.run(escaped(statement)) for statement in statements][-1].fetchall()
+
+
+@contextlib.contextmanager
+def admin_session(sessions: MySQLSessionPool) -> Iterator[MySQLSession]:
+    """Borrow a connected session, and translate its errors into advice for an administrator."""
     try:
         with sessions.borrow() as session:
-            cursor = session.run_first("DO 0")
-            for statement in statements:
-                # Escape for `run`, which applies % and str.format, and for the driver, which applies % again.
-                cursor = session.run(statement.replace("%", "%%%%").replace("{", "{{").replace("}", "}}"))
-            return cursor.fetchall()
+            session.run_first("DO 0")
+            yield session
     except (pymysql.Error, ConnectionLost, Unreachable) as error:
         if code_of(error) == UNSUITABLE_TABLE:
             raise ValueError(error.args[1].removeprefix("zkfence: ")) from None

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
+from .._health import trial_block
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration
 from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
@@ -14,8 +15,9 @@ from .._sql._job import Grants, Job
 from .._sql._orm import OWN_LEVEL, DjangoConnection, Joined, SqlAlchemySession, orm_block, watch_orms
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
-from . import _floors, _protected_tables, _routines, _tables
+from . import _floors, _protected_tables, _routines, _tables, _upgrade
 from ._connections import DEFAULT_ISOLATION, Connect, Connection, MySQLSessionPool
+from ._protected_tables import admin_session
 from ._protocol import MySQLProtocol
 from ._settings import MySQLSettings
 from ._transaction import ISOLATION_LEVELS, IsolationLevel, TransactionRunner
@@ -92,21 +94,25 @@ class MySQLReceiver(Receiver):
 
         With ``routines``, it also creates what ``CALL zkfence_fence(…)``, `protect` and retiring marks need. That
         script sets the ``mysql`` client's DELIMITER; for a driver, ``script.split("$$\\n")[1:-1]`` is the list of its
-        statements.
+        statements. It does not upgrade existing routines; `migrate` does.
         """
         if not routines:
             return _tables.MIGRATION
-        return _routines.script(*_tables.MIGRATION_STEPS, *_routines.STATEMENTS, *_floors.STATEMENTS)
+        return _routines.script(*_tables.MIGRATION_STEPS, *_upgrade.STATEMENTS)
 
     def migrate(self, *, routines: bool = False) -> None:
         """Run `migration`. The user needs CREATE on the database.
 
         ``routines=True`` is an administrator's step: it needs CREATE ROUTINE and the privileges of `protect`, and the
-        routines run with that user's privileges.
+        routines run with that user's privileges. It also upgrades older routines, while workers run, and keeps their
+        grants; see ``zkfence docs mysql``. Raises `StoreFailed` if it finds that the marks or floors were dropped.
         """
+        with admin_session(self._sessions) as session:
+            _upgrade.check_tables(session)
         self._requests.migrate()
         if routines:
-            _protected_tables.install(self._sessions)
+            with admin_session(self._sessions) as session:
+                _upgrade.install(session)
 
     def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
         """Make the database reject changes to ``table`` unless the transaction has passed the fence for the row.
@@ -207,6 +213,14 @@ class MySQLReceiver(Receiver):
 
     def put_reset(self, reset: Reset) -> None:
         self._requests.put_reset(reset)
+
+    def _check_health(self) -> None:
+        trial_block(self, partial(self._transactions.run, isolation=DEFAULT_ISOLATION))
+        _floors.check_enforced(self._sessions, self._requests._settings)
+
+    def _outdated_routines(self) -> list[str]:
+        with admin_session(self._sessions) as session:
+            return _upgrade.outdated(session)
 
     def _check_retirement(self, *, all_upgraded: bool) -> None:
         self.check()

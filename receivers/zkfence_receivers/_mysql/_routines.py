@@ -3,7 +3,7 @@
 A trigger cannot identify its transaction, and user variables outlast transactions. ``zkfence_fence`` therefore adds
 ``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the trigger accepts that entry only while the mark is
 unchanged. Names are compared as bytes. The SQL has no backslashes, whose meaning depends on ``sql_mode``, and no colon
-before a word, which Alembic would parse as a parameter.
+before a word, which Alembic would parse as a parameter. A changed definition needs a new version; see `_upgrade`.
 """
 
 # ruff: noqa: S608  # the SQL is assembled from constants
@@ -20,6 +20,7 @@ UNSUITABLE_TABLE: Final = FIRST_ERROR + 100
 
 _TEXT: Final = "LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 _TOKEN: Final = """'^"[1-9][0-9]{0,18}"$'"""
+_READ_ONLY: Final = "CONCAT(@@read_only) NOT IN ('0', 'OFF')"  # a word from MariaDB 12 on
 _MESSAGE: Final = "DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;"  # MySQL's limit for SIGNAL messages
 
 
@@ -49,7 +50,7 @@ def _extract(document: str, prefix: str, *keys: str) -> str:
 # The variables s_* and m_* are the fields of the stamp and of the mark, as JSON text.
 _FENCE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_fence(resource {_TEXT}, stamp {_TEXT})
-MODIFIES SQL DATA SQL SECURITY DEFINER
+MODIFIES SQL DATA SQL SECURITY DEFINER COMMENT 'zkfence_v2'
 BEGIN
     DECLARE name LONGBLOB DEFAULT resource;
     DECLARE earlier LONGBLOB DEFAULT @zkfence_fenced;
@@ -80,7 +81,7 @@ BEGIN
     THEN {_reject("invalid")} END IF;
 
     -- The definer may be allowed to write to a replica, so read_only is checked even if durability is asserted.
-    IF @@read_only OR NOT (CAST(@zkfence_durability AS BINARY) <=> 'asserted' OR
+    IF {_READ_ONLY} OR NOT (CAST(@zkfence_durability AS BINARY) <=> 'asserted' OR
         @@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@sync_binlog = 1 OR NOT @@log_bin)
         AND CONCAT(@@innodb_doublewrite) NOT IN ('0', 'OFF', 'DETECT_ONLY'))
     THEN {_reject("unsafe-store")} END IF;
@@ -140,7 +141,14 @@ BEGIN
     END IF;
 
     -- With an older snapshot, the caller would not see what the previous holder has committed.
-    SELECT MAX(r.changes) INTO visible FROM zkfence_resources r WHERE r.resource = name;
+    IF found IS NULL THEN
+        -- The new row hides a retired mark from the snapshot, which must therefore include every retirement.
+        SELECT IFNULL(MAX(marks), 0) INTO version FROM zkfence_retirements LOCK IN SHARE MODE;
+        SELECT IFNULL(MAX(marks), 0) INTO visible FROM zkfence_retirements;
+    ELSE
+        -- The count of changes restarts if the mark is retired and created again.
+        SELECT MAX(r.changes) INTO visible FROM zkfence_resources r WHERE r.resource = name AND r.mark = found;
+    END IF;
     IF NOT (visible <=> version) THEN
         SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1020,
             MESSAGE_TEXT = 'zkfence: the resource changed after this transaction first read. Roll back and retry';
@@ -168,8 +176,7 @@ BEGIN
     END IF;
 END"""
 
-# A bypass is active while its row in this table is uncommitted. InnoDB updates a FULLTEXT index only on COMMIT, so a
-# full-text search reveals whether it is. No other state ends with the transaction on both MariaDB and MySQL.
+# The log of bypasses. Only the guard of 0.3.0 uses its FULLTEXT index.
 _BYPASSES: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     id      varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
@@ -178,14 +185,27 @@ CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     FULLTEXT (id)
 ) ENGINE = InnoDB"""
 
+# A bypass is active while its row in this table is uncommitted. InnoDB updates a FULLTEXT index only on COMMIT, so a
+# full-text search reveals whether it is. No other state ends with the transaction on both MariaDB and MySQL.
+_WORDS: Final = """\
+CREATE TABLE IF NOT EXISTS zkfence_bypass_words (
+    id varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
+    FULLTEXT (id)
+) ENGINE = InnoDB"""
+# After a crash, InnoDB reuses the document ids of deleted rows, and a search never finds the rows that get them.
+_KEEP_WORDS: Final = """\
+CREATE TRIGGER IF NOT EXISTS zkfence_keep_bypass_words BEFORE DELETE ON zkfence_bypass_words FOR EACH ROW
+SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'zkfence: after DELETE, a bypass could outlast COMMIT. Use TRUNCATE'"""
+
 _BYPASS: Final = f"""\
-CREATE PROCEDURE IF NOT EXISTS zkfence_bypass() MODIFIES SQL DATA SQL SECURITY DEFINER
+CREATE PROCEDURE IF NOT EXISTS zkfence_bypass() MODIFIES SQL DATA SQL SECURITY DEFINER COMMENT 'zkfence_v2'
 BEGIN
     DECLARE word VARCHAR(32) CHARACTER SET ascii DEFAULT LEFT(SHA2(UUID(), 256), LEAST(32, @@innodb_ft_max_token_size));
     {_MESSAGE}
     {_require_transaction("'bypass'")}
-    IF @@read_only THEN {_reject("unsafe-store", "'bypass'")} END IF;
+    IF {_READ_ONLY} THEN {_reject("unsafe-store", "'bypass'")} END IF;
     INSERT INTO zkfence_bypasses VALUES (word, UTC_TIMESTAMP(6), USER());
+    INSERT INTO zkfence_bypass_words VALUES (word);
     SET @zkfence_bypass = word;
 END"""
 
@@ -205,7 +225,7 @@ CREATE TABLE IF NOT EXISTS zkfence_unfenced_writes (
 _GUARD: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_guard(
     target VARBINARY(256), template VARBINARY(255), audit BOOL, operation VARBINARY(6), needed BOOL, name LONGBLOB
-) MODIFIES SQL DATA SQL SECURITY DEFINER
+) MODIFIES SQL DATA SQL SECURITY DEFINER COMMENT 'zkfence_v2'
 guard: BEGIN
     IF NOT needed THEN LEAVE guard; END IF;
     IF INSTR(CAST(@zkfence_fenced AS BINARY), CONCAT(',', HEX(name), ':')) THEN
@@ -218,8 +238,8 @@ guard: BEGIN
         DECLARE inserted, committed INTEGER;
         {_MESSAGE}
         IF word IS NOT NULL THEN
-            SELECT COUNT(*) INTO inserted FROM zkfence_bypasses WHERE id = word;
-            SELECT COUNT(*) INTO committed FROM zkfence_bypasses WHERE MATCH (id) AGAINST (word IN BOOLEAN MODE);
+            SELECT COUNT(*) INTO inserted FROM zkfence_bypass_words WHERE id = word;
+            SELECT COUNT(*) INTO committed FROM zkfence_bypass_words WHERE MATCH (id) AGAINST (word IN BOOLEAN MODE);
             IF inserted > committed THEN LEAVE guard; END IF;
         END IF;
         IF NOT audit THEN {_reject("not-fenced")} END IF;
@@ -234,11 +254,11 @@ guard: BEGIN
 END"""
 
 # These checks are a stored procedure, so that exported SQL runs them too. ``prefix`` is the prefix of the trigger
-# names. ``key_column`` is empty for a fixed resource name, and NULL for `unprotect`, which accepts any engine.
+# names, or NULL to accept any. ``key_column`` is empty for a fixed resource name, and NULL to accept any engine.
 _CHECK_TABLE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_table(
     target VARCHAR(64) CHARACTER SET utf8mb4, prefix VARBINARY(64), key_column VARCHAR(64) CHARACTER SET utf8mb4
-) READS SQL DATA SQL SECURITY INVOKER
+) READS SQL DATA SQL SECURITY INVOKER COMMENT 'zkfence_v2'
 BEGIN
     DECLARE actual, stored_by, column_kind, misnamed VARBINARY(256);
     {_MESSAGE}
@@ -250,9 +270,11 @@ BEGIN
         AND column_name = key_column;
     SELECT MAX(event_object_table) INTO misnamed FROM information_schema.triggers
     WHERE trigger_schema = DATABASE() AND action_statement LIKE 'CALL zkfence_guard(%'
-        AND (CAST(event_object_table AS BINARY) <=> actual) <> (INSTR(CAST(trigger_name AS BINARY), prefix) = 1);
+        AND (CAST(event_object_table AS BINARY) <=> actual) <> (
+            REPLACE(REPLACE(CAST(trigger_name AS BINARY), prefix, '/'), '_spare', '')
+            IN ('/update', '/delete', '/insert', '/rekey'));
     SET message = LEFT(CASE
-        WHEN misnamed IS NOT NULL THEN CONCAT('zkfence: a protected table was renamed. Call the method ',
+        WHEN misnamed IS NOT NULL THEN CONCAT('zkfence: a table or its triggers were renamed. Call the method ',
             'protect() or unprotect() for ', CONVERT(misnamed USING utf8mb4), ' first')
         WHEN actual IS NULL THEN CONCAT('zkfence: pass the unquoted name of a table; not in this database: ', target)
         WHEN key_column IS NULL THEN NULL
@@ -260,16 +282,15 @@ BEGIN
         WHEN LENGTH(key_column) = 0 THEN NULL
         WHEN column_kind IS NULL THEN CONCAT('zkfence: correct the template; the table has no column ', key_column)
         WHEN column_kind NOT IN ('tinyint', 'smallint', 'mediumint', 'int', 'bigint', 'decimal', 'char', 'varchar',
-            'tinytext', 'text', 'mediumtext', 'longtext', 'enum', 'uuid')
-        THEN CONCAT('zkfence: use an integer, decimal, string, enum or UUID column instead of ', key_column)
+            'tinytext', 'text', 'mediumtext', 'longtext', 'enum', 'uuid', 'date')
+        THEN CONCAT('zkfence: use an integer, decimal, string, date, enum or UUID column instead of ', key_column)
     END, 128);
     IF message IS NOT NULL THEN
         SIGNAL SQLSTATE '42000' SET MYSQL_ERRNO = {UNSUITABLE_TABLE}, MESSAGE_TEXT = message;
     END IF;
 END"""
 
-# Existing routines are never dropped, because that would revoke EXECUTE and fail concurrent writes.
-STATEMENTS: Final = (_BYPASSES, _UNFENCED_WRITES, _FENCE, _END, _BYPASS, _GUARD, _CHECK_TABLE)
+STATEMENTS: Final = (_BYPASSES, _WORDS, _KEEP_WORDS, _UNFENCED_WRITES, _FENCE, _END, _BYPASS, _GUARD, _CHECK_TABLE)
 
 
 def script(*statements: str) -> str:

@@ -54,8 +54,9 @@ changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
     AND mark LIKE '%%","op":%%,"digest":"%%","reply":%%}}') IS NOT TRUE) > 0),
 mark = %s""".replace("<token>", """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)""")
 REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
-# Fails unless `TAKE_OVER` or `REPLACE_MARK` changed a row on a durable server. Also takes the named lock.
-CONFIRM: Final = "SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND {2} AND %s) IS NOT TRUE)"
+# Fails unless `TAKE_OVER` or `REPLACE_MARK` changed a row on a durable server. Also takes the named lock. Without
+# foreign key checks, the floor's insert trigger could mistake the session for one that loads a dump.
+CONFIRM: Final = "SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE)"
 FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables
 
 READ: Final = "SELECT mark, data FROM {0}.zkfence_resources WHERE resource = %s"

@@ -46,4 +46,7 @@ class MySQLStore(StoreAdapter):
 
         with self.open() as (receiver, where):
             assert isinstance(receiver, MySQLReceiver)
-            return StoreReport(where, {"version": receiver.check()})
+            found = StoreReport(where, {"version": receiver.check()})
+            if outdated := ", ".join(receiver._outdated_routines()):
+                found.warnings.append(f"outdated: {outdated}. An administrator must run migrate(routines=True)")
+            return found

@@ -1,0 +1,125 @@
+"""Installs and upgrades the routines and the receiver's triggers, and detects lost tables.
+
+A definition that has changed since 0.3.0 contains ``zkfence_vN``: in a procedure's comment, or as a trigger's label.
+Increment N with every change. Each routine must be safe with any version of the others, as they are replaced in turn.
+"""
+
+from __future__ import annotations
+
+import re
+import warnings
+from typing import Final
+
+import pymysql
+from pymysql.constants import ER
+
+from ..words import StoreFailed
+from . import _floors, _routines
+from ._connections import MySQLSession
+from ._errors import LOCK_WAIT_TIMEOUT, code_of
+from ._maintenance import escaped, run_with_short_waits
+from ._settings import text_of
+
+STATEMENTS: Final = (*_floors.STATEMENTS, *_routines.STATEMENTS)
+_HEAD: Final = re.compile(r"CREATE (PROCEDURE|TRIGGER) IF NOT EXISTS (\w+)")
+_INSTALLED: Final = """
+SELECT HEX(routine_name), HEX(routine_comment) FROM information_schema.routines WHERE routine_schema = DATABASE()
+    AND routine_type = 'PROCEDURE' AND routine_name LIKE 'zkfence%%%%'
+UNION ALL SELECT HEX(trigger_name), HEX(action_statement) FROM information_schema.triggers
+WHERE trigger_schema = DATABASE() AND action_statement IS NOT NULL -- hidden without TRIGGER
+    AND event_object_table IN ('zkfence_resources', 'zkfence_bypass_words')"""
+_GRANTS: Final = """
+SELECT user, host, proc_priv FROM mysql.procs_priv WHERE db = DATABASE() AND routine_name = %s
+    AND routine_type = 'PROCEDURE' AND proc_priv <> '' AND @@automatic_sp_privileges"""
+_DENIED: Final = (ER.DBACCESS_DENIED_ERROR, ER.TABLEACCESS_DENIED_ERROR, ER.PROCACCESS_DENIED_ERROR)
+_MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
+# If a key exists, its value was created before it.
+_REQUIRES: Final = {
+    **dict.fromkeys(("zkfence_resets", "zkfence_floors", "zkfence_fence"), "zkfence_resources"),
+    "zkfence_check_floor": "zkfence_floors",
+}
+
+
+def outdated(session: MySQLSession) -> list[str]:
+    """Return the routines and triggers that are old or half replaced, among those that the user can see."""
+    installed = _installed(session)
+    wanted = {head[2]: _version(each) for each in STATEMENTS if (head := _HEAD.match(each))}
+    return [name for name in wanted if installed.get(name, wanted[name]) < wanted[name] or f"{name}_spare" in installed]
+
+
+def check_tables(session: MySQLSession) -> None:
+    """Raise `StoreFailed` if the marks or floors were dropped. An empty replacement would admit stale holders."""
+    installed = _installed(session)
+    for witness, table in _REQUIRES.items():
+        if _probe(session, table) == ER.NO_SUCH_TABLE and (witness in installed or not _probe(session, witness)):
+            raise StoreFailed(
+                "",
+                f"the table {table} was dropped, but {witness} remains. An empty table would admit stale holders, so "
+                "restore it from a backup. To accept the loss, stop all workers, discard their queued tasks, and run "
+                "the SQL from MySQLReceiver.migration(routines=True)",
+            )
+
+
+def install(session: MySQLSession) -> None:
+    """Create what is missing and replace what is outdated. Anything else is not locked."""
+    is_mariadb = "MariaDB" in session.connection.get_server_info()
+    # A concurrent upgrade could remove the spare that holds the grants. Closing the session also releases the lock.
+    if not is_mariadb and not int(session.run(f"SELECT GET_LOCK({_MUTEX}, 60) IS TRUE").fetchall()[0][0]):
+        raise pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "another migration is running")
+    old, installed = outdated(session), _installed(session)
+    for statement in map(escaped, STATEMENTS):
+        head = _HEAD.match(statement)
+        if head is None or head[2] not in {*installed, *old}:
+            run_with_short_waits(session, statement)
+        elif head[2] in old and is_mariadb:  # atomic, and keeps the grants
+            run_with_short_waits(session, statement.replace(head[0], f"CREATE OR REPLACE {head[1]} {head[2]}"))
+        elif head[2] in old:
+            _replace(session, head[1], head[2], statement, installed.get(head[2]))
+    if not is_mariadb:
+        session.run(f"DO RELEASE_LOCK({_MUTEX})")
+
+
+def _replace(session: MySQLSession, kind: str, name: str, statement: str, version: int | None) -> None:
+    """Replace a routine or trigger on MySQL, which must drop it first. Meanwhile, even after an interruption, a spare
+    copy does the trigger's work, or holds the grants that DROP revokes. Calls of a missing routine fail.
+    """
+    spare = f"{name}_spare"
+    try:
+        _copy_grants(session, name, name)  # only tests the privileges
+    except pymysql.Error as error:
+        if version is None or code_of(error) not in _DENIED:
+            raise
+        advice = "Run migrate(routines=True) as a user with SELECT on mysql.procs_priv and GRANT OPTION"
+        warnings.warn(f"{name} is outdated, and was not upgraded. {advice} ({error})", stacklevel=1)
+        return
+    run_with_short_waits(session, statement.replace(name, spare, 1))
+    _copy_grants(session, name, spare)
+    if version is not None and version < _version(statement):
+        run_with_short_waits(session, f"DROP {kind} {name}")
+    run_with_short_waits(session, statement)
+    _copy_grants(session, spare, name)
+    run_with_short_waits(session, f"DROP {kind} {spare}")
+
+
+def _copy_grants(session: MySQLSession, source: str, target: str) -> None:
+    for user, host, privileges in (map(text_of, row) for row in session.run(_GRANTS, source).fetchall()):
+        grant = f"GRANT {privileges.replace('Grant', 'GRANT OPTION')} ON PROCEDURE {target} TO %s@%s"
+        session.run(grant, user, host)
+
+
+def _installed(session: MySQLSession) -> dict[str, int]:
+    rows = ([bytes.fromhex(text_of(each)).decode() for each in row] for row in session.run_first(_INSTALLED).fetchall())
+    return {name: _version(text) for name, text in rows}
+
+
+def _version(definition: str) -> int:
+    return int(found[1]) if (found := re.search(r"zkfence_v(\d+)", definition)) else 1
+
+
+def _probe(session: MySQLSession, table: str) -> int:
+    """Return the error number of reading ``table``, or 0. The catalog does not distinguish missing from forbidden."""
+    try:
+        session.run(f"SELECT 1 FROM {{0}}.{table} LIMIT 0")  # noqa: S608
+    except pymysql.Error as error:
+        return code_of(error)
+    return 0
