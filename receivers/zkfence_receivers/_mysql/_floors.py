@@ -73,9 +73,12 @@ END""",
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_update BEFORE UPDATE ON zkfence_resources FOR EACH ROW
 IF OLD.mark IS NULL AND NEW.mark IS NOT NULL THEN CALL zkfence_check_floor(NEW.mark); END IF""",
 )
-_COUNT: Final = """\
+# The row that the health check of 0.3.0 left is deleted before a dump is loaded, which must leave no row here.
+_COUNT: Final = f"""\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_delete AFTER DELETE ON zkfence_resources FOR EACH ROW
-INSERT INTO zkfence_retirements VALUES (1, 1) ON DUPLICATE KEY UPDATE marks = marks + 1"""
+IF OLD.resource <> '{RESOURCE}' THEN
+    INSERT INTO zkfence_retirements VALUES (1, 1) ON DUPLICATE KEY UPDATE marks = marks + 1;
+END IF"""
 STATEMENTS: Final = (_TABLE, _RETIREMENTS, _CHECK, *_TRIGGERS, _COUNT)
 
 _INSTALLED: Final = """

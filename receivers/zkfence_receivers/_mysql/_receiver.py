@@ -49,9 +49,9 @@ class MySQLReceiver(Receiver):
     locked row and then raises `StoreBusy`. Both must be whole seconds, given as a number, a string such as ``"30s"``,
     or a ``timedelta``.
 
-    With ``durability="verify"``, each request checks ``innodb_flush_log_at_trx_commit``, ``sync_binlog``,
-    ``innodb_doublewrite`` and ``read_only``, and raises `UnsafeStore` if one is unsafe. ``durability="asserted"`` skips
-    the checks.
+    With ``durability="verify"``, each request checks ``innodb_flush_log_at_trx_commit``, ``sync_binlog``
+    and ``innodb_doublewrite``, and raises `UnsafeStore` if one is unsafe. ``durability="asserted"`` skips the checks. A
+    read-only server (``read_only``, or the global ``transaction_read_only``) raises `UnsafeStore` with either value.
 
     Marks are only as durable as the server: a failover to a lagging replica can lose them. Writes that bypass the
     receiver are not fenced, unless the table is protected (`protect`).
@@ -145,7 +145,8 @@ class MySQLReceiver(Receiver):
     def check(self) -> str:
         """Check the server's settings, as each request does, and return its version.
 
-        Raises `UnsafeStore` if a setting is unsafe, and `StoreFailed` if the server is unreachable.
+        Raises `UnsafeStore` if a setting is unsafe, the server is read-only, or a proxy sends reads to another server,
+        and `StoreFailed` if the server is unreachable.
         """
         return self._requests.check()
 
@@ -297,8 +298,9 @@ class MySQLHandle(Handle):
         The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. A
         worker that has lost its lock by then gets `StaleToken` or ``LockLost``, with the driver's error as the cause.
 
-        Your tables must use InnoDB, because other engines do not roll back. Later blocks reuse the connection,
-        including any session state that your SQL has set.
+        Your tables must use InnoDB, because other engines do not roll back. The connection and its cursors raise
+        the driver's ``InterfaceError`` after the block. Later blocks reuse the server session, including state that
+        your SQL has set, except the role.
 
         ``session`` is a SQLAlchemy ``Session`` or ``Connection`` (``mysql+pymysql`` or ``mysql+mysqldb``), or a Django
         database connection. Its transaction is fenced and committed, and any error discards its pending changes. See

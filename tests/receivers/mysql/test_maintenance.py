@@ -87,6 +87,8 @@ def test_data_only_dump_loads_after_migrate_and_check(bench, store):
         moved = copy.open()
         moved.migrate(routines=True)
         check_health(moved)
+        copy.sql("INSERT INTO zkfence_resources (resource) VALUES ('zkfence-health')")  # as the check of 0.3.0 does
+        copy.sql("DELETE FROM zkfence_resources WHERE resource = 'zkfence-health'")
         assert not [table for (table,) in copy.sql("SHOW TABLES") if copy.sql(f"SELECT * FROM {table}")]
         assert client(copy, script=dump.stdout).stderr == ""
         assert moved.mark("kept") == store.mark("kept")
