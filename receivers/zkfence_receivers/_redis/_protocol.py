@@ -120,7 +120,10 @@ class Call(Exchange[T]):
         response, *self._confirmations = responses
         if isinstance(response, ResponseError) and _NOT_COMPILED.search(str(response)):
             raise StoreFailed(self.resource, f"{self.resource!r}: the script is invalid and did not run: {response}")
-        if isinstance(response, Exception):
+        if isinstance(response, RedisError):
+            rejection = translate(self.resource, response, in_doubt=False)
+            if isinstance(rejection, UnsafeStore):  # a demoted master: reconnect, which may reach the new one
+                raise rejection from response
             raise response
         if not is_response_to(response, self._action):
             # An interrupted request left its response unread on this connection. Ours is still pending.
@@ -297,13 +300,21 @@ class Query(Exchange[T]):
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
         return error if isinstance(error, ReceiverError) else read_failed(self, error)
 
+    def _read_from_master(self, command: bytes) -> Steps[object]:
+        """Run ``command`` on the key. HELLO reports the role and, unlike ROLE, needs no permission."""
+        response, hello = yield from self._round_trip(pack(command, self.key) + pack(b"HELLO"), 2)
+        fields = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else hello
+        if isinstance(fields, dict) and fields.get(b"role") == b"replica" and not isinstance(response, Exception):
+            raise UnsafeStore(self.resource, f"{self.resource!r}: the server is a replica; connect to the master")
+        return response
+
 
 class ReadMark(Query[Mark | None]):
     def __init__(self, prefix: str, resource: str) -> None:
         super().__init__(resource, Keys.of(prefix, resource).mark)
 
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Mark | None]:
-        [text] = yield from self._round_trip(pack(b"GET", self.key))
+        text = yield from self._read_from_master(b"GET")
         if isinstance(text, ResponseError) and "WRONGTYPE" in str(text):
             raise MarkCorrupt(self.resource, "its key does not hold a string")
         if isinstance(text, Exception):
@@ -346,7 +357,7 @@ class ReadSize(Query[int | None]):
         super().__init__(resource, Keys.of(prefix, resource).data)
 
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[int | None]:
-        [size] = yield from self._round_trip(pack(b"STRLEN", self.key))
+        size = yield from self._read_from_master(b"STRLEN")
         if isinstance(size, ResponseError) and "WRONGTYPE" in str(size):
             [kind] = yield from self._round_trip(pack(b"TYPE", self.key))
             read_result(self.resource, [b"wrong-type", kind])  # raises StoreFailed

@@ -18,12 +18,12 @@ def hanging(server: LocalRedis, client: Any) -> Iterator[None]:
     The short timeout applies only inside the block, because real responses can be slow on a busy machine.
     """
     server.pause()
-    _set_client_timeout(client, 0.1)
+    set_client_timeout(client, 0.1)
     try:
         yield
     finally:
         server.resume()
-        _set_client_timeout(client, LONG_TIMEOUT["socket_timeout"])
+        set_client_timeout(client, LONG_TIMEOUT["socket_timeout"])
 
 
 def set_socket_timeout(connection: Any, seconds: float) -> None:
@@ -35,7 +35,7 @@ def set_socket_timeout(connection: Any, seconds: float) -> None:
         connection._parser._buffer.socket_timeout = seconds
 
 
-def _set_client_timeout(client: Any, seconds: float) -> None:
+def set_client_timeout(client: Any, seconds: float) -> None:
     pool = client.connection_pool
     pool.connection_kwargs["socket_timeout"] = seconds
     for connection in pool._available_connections:
