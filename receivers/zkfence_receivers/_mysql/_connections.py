@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import math
 import select
 import threading
-from collections.abc import Callable, Collection, Iterator
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import WeakSet
@@ -19,8 +21,8 @@ from .._sql._connection_limit import ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 from ._commit_watch import CommitWatch
-from ._errors import driver_error, is_from_driver, is_lost, is_retryable
-from ._settings import VARIABLES, MySQLSettings, set_session, text_of
+from ._errors import driver_error, is_from_driver, is_lost, is_retryable, is_unusable_server, read_only
+from ._settings import SERVER, VARIABLES, MySQLSettings, set_session, text_of
 from ._tables import TABLE
 
 Connection: TypeAlias = "pymysql.Connection[Any]"
@@ -28,8 +30,12 @@ Connect: TypeAlias = "Callable[[], Any]"  # may also return a mysqlclient connec
 T = TypeVar("T")
 
 DEFAULT_ISOLATION: Final = "REPEATABLE READ"  # also the server's default
-_DATABASE_AND_ENGINE: Final = """
-SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s)"""
+LIFETIME: Final = 300.0  # seconds; after that, a connection is replaced, in case its address leads elsewhere
+# The role is in the syntax of SET ROLE, and empty on MySQL 5.7. Each server executes only one of the two comments.
+_DESCRIBE: Final = f"""
+SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s),
+    {SERVER}, CONCAT('' /*!80000 , CURRENT_ROLE() */
+    /*M! , COALESCE(CONCAT('`', REPLACE(CURRENT_ROLE(), '`', '``'), '`'), 'NONE') */)"""  # noqa: S608  # constants
 
 _in_use: Final[WeakSet[Connection]] = WeakSet()
 # Sessions inherited through fork. Keeping them here prevents mysqlclient from closing the parent's connections.
@@ -52,6 +58,9 @@ class MySQLSession:
         self._connection: Connection | None = None
         self.named_locks: list[str] | None = None
         self.watch = CommitWatch()
+        self.server = ""  # where this connection's transactions run
+        self.opened = 0.0
+        self._role = ""
 
     @property
     def connection(self) -> Connection:
@@ -60,6 +69,39 @@ class MySQLSession:
 
     def run_first(self, statement: str, *parameters: object) -> Cursor:
         return self.start(lambda: self.run(statement, *parameters))
+
+    def read_row(self, resource: str, statement: str) -> tuple[Any, ...]:
+        """Return the only row of a query about ``resource``, as the primary has it. The query checks where it runs."""
+
+        def verified() -> tuple[Any, ...] | None:
+            condition = " AND ".join(self._settings.writable)
+            return self.run(f"{statement} WHERE {SERVER} = %s AND {condition}", key, self.server.encode()).fetchone()
+
+        key = resource.encode()
+        return self.start(verified) or self.run_on_primary(resource, statement, key)[0]
+
+    def run_on_primary(self, resource: str, statement: str, *parameters: object) -> Sequence[tuple[Any, ...]]:
+        """Run and commit a statement, and return its rows. Raises `UnsafeStore` if the server may be a replica."""
+        not_read_only, _ = self.begin_on_primary()
+        if not not_read_only:
+            raise read_only(resource, "read_only is on")
+        rows = self.run(statement, *parameters).fetchall()
+        self.run("COMMIT")
+        return rows
+
+    def begin_on_primary(self) -> list[bool]:
+        """Begin a transaction, which proxies route to the primary, and evaluate `MySQLSettings.writable` there."""
+
+        def begin() -> list[bool]:
+            query = f"SELECT {SERVER}, {', '.join(self._settings.writable)}"
+            self.run("START TRANSACTION")
+            self.server, *found = map(text_of, self.run(query).fetchall()[0])
+            return [each == "1" for each in found]
+
+        if not all(writable := self.start(begin)):
+            self._open()  # the address may lead to a new primary by now
+            writable, self.opened = begin(), -math.inf  # do not reuse a session that may have started read-only
+        return writable
 
     def start(self, step: Callable[[], T]) -> T:
         """Run the first step of a request, which must commit nothing. Reconnects if the connection has been lost."""
@@ -135,12 +177,14 @@ class MySQLSession:
         return f"GET_LOCK('{name}', {timeout})"
 
     def release(self, *first: str) -> None:
-        """Run the statements in ``first``, then release the block's named locks and clear ``@zkfence_fenced``."""
+        """Run the statements in ``first``, then release the block's named locks, and reset its variable and role."""
         if self.named_locks is None:
             self.run_all(*first)
             return
         releases = "".join([f", @zkfence_unused = RELEASE_LOCK('{name}')" for name in self.named_locks])
-        self.run_all(*first, f"SET @zkfence_fenced = NULL{releases}")
+        # Plain queries and data changes can neither commit nor change the role.
+        role = [f"SET ROLE {self._role}"] if self._role and self.watch.may_have_committed else []
+        self.run_all(*first, f"SET @zkfence_fenced = NULL{releases}", *role)
         self.named_locks = None
 
     @property
@@ -153,7 +197,7 @@ class MySQLSession:
         try:
             self._execute("COMMIT")
         except pymysql.Error as error:
-            if is_retryable(error):
+            if is_retryable(error) or is_unusable_server(error):  # the server has rolled back
                 raise
             raise ConnectionLost(error) from error
 
@@ -182,6 +226,7 @@ class MySQLSession:
 
     def _open(self) -> None:
         self.close()
+        self.opened = time.monotonic()
         try:
             self._connection = self._connect()
             self._prepare(self._connection)
@@ -201,9 +246,13 @@ class MySQLSession:
             raise TypeError("the connection factory must open a new connection each time")
         _in_use.add(connection)
         connection.autocommit(True)
+        self.run("START TRANSACTION")  # a proxy routes it to the primary
         found = self.run(VARIABLES).fetchall()
         self._settings.variables = {text_of(name): text_of(value) for name, value in found}
-        [(database, engine)] = self.run(_DATABASE_AND_ENGINE, TABLE).fetchall()
+        [(database, engine, server, role)] = self.run(_DESCRIBE, TABLE).fetchall()
+        self.run("ROLLBACK AND NO CHAIN NO RELEASE")
+        self.server = self._settings.server = text_of(server)
+        self._role = text_of(role)
         if database is None:
             raise StoreFailed(
                 "", "the connection has no database selected; select the one that contains the receiver's tables"
@@ -246,6 +295,7 @@ class MySQLSessionPool:
         self.limit = limit
         self._idle: list[MySQLSession] = []
         self._closed = False
+        self._discarded = -math.inf  # connections that were opened before this time are not reused
         self.reset_after_fork()
         register_fork_hook(self)
 
@@ -264,12 +314,16 @@ class MySQLSessionPool:
         with self.limit.slot(resources):
             session, usable = self._take(for_users), False
             try:
+                if session.opened <= max(self._discarded, time.monotonic() - LIFETIME):
+                    session.close()
                 if session.for_users != for_users:
                     session.convert(for_users=for_users)
                 yield session
                 usable = True
-            except ReceiverError:
-                usable = session.roll_back()
+            except Exception as error:
+                if is_unusable_server(error):
+                    self._discarded = time.monotonic()
+                usable = isinstance(error, ReceiverError) and session.roll_back()
                 raise
             finally:
                 self._release(session, usable)

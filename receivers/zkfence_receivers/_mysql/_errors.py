@@ -31,7 +31,7 @@ def code_of(error: Exception) -> int:
 
 def is_from_driver(value: object) -> bool:
     """Return whether ``value`` is an error or a connection from PyMySQL or mysqlclient."""
-    return any(kind.__module__.partition(".")[0] in ("pymysql", "MySQLdb") for kind in type(value).__mro__)
+    return any(kind.__module__.partition(".")[0] in ("pymysql", "MySQLdb") for kind in value.__class__.__mro__)
 
 
 def driver_error(error: Exception) -> pymysql.Error | None:
@@ -51,8 +51,22 @@ def is_lock_timeout(error: Exception) -> bool:
     return code_of(error) in _LOCK_TIMEOUTS
 
 
+def is_unusable_server(error: Exception) -> bool:
+    """Return whether the server is read-only or unsafe, so that its address may soon lead to another one."""
+    cause = driver_error(error)
+    return isinstance(error, UnsafeStore) or (cause is not None and code_of(cause) in _READ_ONLY)
+
+
 def is_lost(connection: pymysql.Connection[pymysql.cursors.Cursor], error: Exception) -> bool:
     return not connection.open or code_of(error) in _DISCONNECTED
+
+
+def read_only(resource: str, reason: object) -> UnsafeStore:
+    return UnsafeStore(
+        resource,
+        f"the server is read-only, so it is frozen or a replica, and nothing was changed ({reason}). Connect to the "
+        "primary, or retry after the maintenance",
+    )
 
 
 def translate(resource: str, error: pymysql.Error | ConnectionLost | Unreachable) -> ReceiverError:
@@ -69,9 +83,7 @@ def translate(resource: str, error: pymysql.Error | ConnectionLost | Unreachable
             f"changed. Look for the blocking session in SHOW ENGINE INNODB STATUS ({text})",
         )
     if code in _READ_ONLY:
-        return UnsafeStore(
-            resource, f"{resource!r}: the server is read-only and may be a replica. Connect to the primary ({text})"
-        )
+        return read_only(resource, text)
     if code in _NO_TABLES:
         return StoreFailed(
             resource,

@@ -11,10 +11,9 @@ from .._sql._lost_responses import ConnectionLost
 from .._sql._orm import AUTOCOMMIT, WRONG_DRIVER, Joined
 from ._connections import MySQLSession, T
 from ._errors import IN_A_TRANSACTION, code_of, is_from_driver
-from ._settings import MySQLSettings, set_session, text_of
+from ._settings import SERVER, MySQLSettings, set_session, text_of
 
 _DRIVERS: Final = "PyMySQL or mysqlclient (SQLAlchemy: mysql+pymysql:// or mysql+mysqldb://)"
-_SERVER: Final = ("hostname", "port")
 
 
 class JoinedSession(MySQLSession):
@@ -35,22 +34,20 @@ class JoinedSession(MySQLSession):
         self._connection = raw
         self._joined = joined
         self._before: dict[str, object] = {}
-        self._server: list[str] = []
         self._committed = False
 
     def start(self, step: Callable[[], T]) -> T:
         """Run the first step without reconnecting or changing the connection's isolation level."""
         if not self._before:
             chosen = self._settings.for_session(for_users=True)
-            [found] = self._select_if_idle([*_SERVER, *chosen])
-            self._server = [text_of(each) for each in found[: len(_SERVER)]]
-            self._before = dict(zip(chosen, found[len(_SERVER) :], strict=True))
+            [(server, *found)] = self._select_if_idle(list(chosen))
+            self.server, self._before = text_of(server), dict(zip(chosen, found, strict=True))
             self.run(set_session(chosen))
         return step()
 
     @property
     def is_on_other_server(self) -> bool:
-        return not self._settings.is_galera and self._server != [self._settings.variables[name] for name in _SERVER]
+        return not self._settings.is_galera and self.server != self._settings.server
 
     def commit(self) -> None:
         super().commit()
@@ -68,7 +65,7 @@ class JoinedSession(MySQLSession):
 
     def _select_if_idle(self, variables: list[str]) -> list[tuple[Any, ...]]:
         try:
-            return self.run_all("SET TRANSACTION READ WRITE", f"SELECT @@{', @@'.join(variables)}")
+            return self.run_all("SET TRANSACTION READ WRITE", f"SELECT {SERVER}, @@{', @@'.join(variables)}")
         except pymysql.Error as error:
             if code_of(error) != IN_A_TRANSACTION:
                 raise

@@ -50,7 +50,7 @@ class OutboxBackend:
     def run_query(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
         try:
             with self._store._sessions.borrow() as session:
-                return session.run_first(statement, *parameters).fetchall()
+                return session.run_on_primary(self._relay, statement, *parameters)
         except (pymysql.Error, ConnectionLost, Unreachable) as error:
             raise translate(self._relay, error) from error
 

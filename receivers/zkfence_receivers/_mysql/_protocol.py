@@ -12,14 +12,14 @@ import pymysql
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
 from .._sql._lost_responses import ConnectionLost, RetryState, TransactionBlock, Unreachable
-from ..words import Action, Mark, ReceiverError, StoreFailed, Token, Verdict, with_reply
+from ..words import Action, Mark, ReceiverError, StoreFailed, Token, UnsafeStore, Verdict, with_reply
 from ..words._admit import floor_of
 from ..words._stamp import is_numbered
 from . import _tables
 from ._connections import DEFAULT_ISOLATION, MySQLSession, MySQLSessionPool, begin_statements
-from ._errors import LOCK_WAIT_TIMEOUT, is_lock_timeout, is_retryable, translate
+from ._errors import LOCK_WAIT_TIMEOUT, is_lock_timeout, is_retryable, read_only, translate
 from ._floors import below_floor, floor_above, floors
-from ._settings import MySQLSettings, text_of
+from ._settings import SERVER, MySQLSettings, text_of
 
 T = TypeVar("T")
 
@@ -39,6 +39,7 @@ def lock_marks(
     isolation: str = DEFAULT_ISOLATION,
     *,
     block: bool = False,
+    lookup: bool = False,
 ) -> list[LockedRow]:
     """Begin a transaction and lock the rows of ``resources`` in order, creating those that are missing.
 
@@ -56,12 +57,20 @@ def lock_marks(
     rows = []
     for resource, (mark, facts) in zip(resources, session.start(begin), strict=True):
         acquired, has_data, *server = text_of(facts).split(",")
-        max_bytes = settings.check_server(resource, server)
+        max_bytes = settings.check_server(resource, server, lookup=lookup)
         if acquired != "1":
             error = pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "a block that ended its transaction is still open")
             raise translate(resource, error)
         rows.append(LockedRow(mark_of(resource, mark), has_data == "1", max_bytes))
     return rows
+
+
+def _await_mark(session: MySQLSession, resource: str) -> Mark | None:
+    """Read a mark without writing, once no transaction has it locked."""
+    found = session.run(_tables.AWAIT_MARK, resource.encode()).fetchone()
+    if found is None:
+        raise read_only(resource, "the mark is missing, and may have been retired")
+    return mark_of(resource, found[0])
 
 
 def _put_mark(session: MySQLSession, resource: str, mark: Mark) -> None:
@@ -91,24 +100,31 @@ class MySQLProtocol:
 
     def check(self) -> str:
         with self._sessions.borrow() as session, translated(""):
-            [found] = session.run_first("SELECT {1}").fetchall()
+            [found] = session.run_on_primary("", "SELECT {1}")
             self._settings.check_server("", found)
+            [(reader,)] = session.run(f"SELECT {SERVER}").fetchall()
+            if text_of(reader) != session.server and not self._settings.is_galera:
+                raise UnsafeStore(
+                    "",
+                    f"a proxy sends reads to {text_of(reader)} but transactions to {session.server}, so reads can be "
+                    "stale. Route all of this user's statements to the primary",
+                )
             return session.connection.get_server_info()
 
     def mark(self, resource: str) -> Mark | None:
-        found = self._read_row(_tables.READ_MARK, resource)
-        return mark_of(resource, found[0]) if found else None
+        [found] = self._read_row(_tables.READ_MARK, resource)
+        return mark_of(resource, found)
 
     def size(self, resource: str) -> int | None:
-        found = self._read_row(_tables.READ_SIZE, resource)
-        return int(found[0]) if found and found[0] is not None else None
+        [found] = self._read_row(_tables.READ_SIZE, resource)
+        return None if found is None else int(found)
 
     def perform(self, request: Request) -> Reply:
         if request.action is Action.READ:
-            mark, data = self._read_row(_tables.READ, request.resource) or (None, None)
+            mark, data = self._read_row(_tables.READ, request.resource)
             floor = None
             if mark is None and data is None and request.stamp.lock:
-                floor = floor_of(floors(self._sessions), request.stamp.lock)
+                floor = self.retry(request.resource, lambda: self._floor(request))
             request.judge(mark_of(request.resource, mark), data_present=data is not None, floor=floor)
             return Reply(data=data, existed=data is not None)
         lost = None
@@ -121,7 +137,7 @@ class MySQLProtocol:
         retries = RetryState(request, lost)
         while True:
             try:
-                return self.retry(request.resource, lambda: self._perform_locked(request))
+                return self.retry(request.resource, lambda: self._perform_locked(request, bool(retries.lost)))
             except (ConnectionLost, ReceiverError) as error:
                 retries.failed(error)
 
@@ -134,14 +150,23 @@ class MySQLProtocol:
                 resource, f"{resource!r}: whether the mark was reset is unknown ({error}); inspect it again"
             ) from error.error
 
-    def read_outcome(self, block: TransactionBlock) -> tuple[list[Mark | None], list[Token | None]]:
+    def read_outcome(self, block: TransactionBlock, server: str) -> tuple[list[Mark | None], list[Token | None]]:
         """Wait for the block's transaction to end. Return the marks, and for each missing mark the floor if the
         token is below it. If the block has committed, rewrite one mark to make sure that the commit is durable.
+
+        A read-only server may lack recent commits, so it is trusted only if it is the ``server`` that ran the block.
         """
         resources = [request.resource for request in block.requests]
         with self._sessions.borrow(resources) as session:
             with translated(block.resource):
-                marks = [locked.mark for locked in lock_marks(session, self._settings, resources)]
+                not_read_only, _ = writable = session.begin_on_primary()
+                if not all(writable) and session.server != server:
+                    raise read_only(block.resource, f"the transaction ran on {server}")
+                if not not_read_only:  # setting it has waited for commits in progress, so they are durable
+                    marks = [_await_mark(session, resource) for resource in resources]
+                    session.run("ROLLBACK")
+                    return marks, [None] * len(marks)
+                marks = [locked.mark for locked in lock_marks(session, self._settings, resources, lookup=True)]
                 lowest = [
                     None if mark else floor_above(session, self._settings, request)
                     for request, mark in zip(block.requests, marks, strict=True)
@@ -163,12 +188,22 @@ class MySQLProtocol:
             try:
                 return attempt()
             except pymysql.Error as error:
-                if time.monotonic() > deadline:
+                if not is_retryable(error) or time.monotonic() > deadline:
                     raise translate(resource, error) from error
 
-    def _read_row(self, statement: str, resource: str) -> tuple[Any, ...] | None:
+    def _read_row(self, statement: str, resource: str) -> tuple[Any, ...]:
         with self._sessions.borrow() as session, translated(resource):
-            return session.run_first(statement, resource.encode()).fetchone()
+            return session.read_row(resource, statement)
+
+    def _floor(self, request: Request) -> Token | None:
+        """Return the floor for a read that found no mark. Workers may lack the privilege to read the floors."""
+        floor = floor_of(floors(self._sessions), request.stamp.lock)
+        if request.claimed and request.stamp.token >= (floor or 0):
+            with self._sessions.borrow([request.resource]) as session, translated(request.resource):
+                [locked] = lock_marks(session, self._settings, [request.resource])
+                floor = None if locked.mark else floor_above(session, self._settings, request)
+                session.run("ROLLBACK")
+        return floor
 
     def _write_next(self, request: Request) -> bool:
         """Write in one round trip, on condition that the stored mark equals the cached one.
@@ -192,12 +227,15 @@ class MySQLProtocol:
             self.cache.put(resource, expected[1])
         return bool(changed)
 
-    def _perform_locked(self, request: Request) -> Reply:
-        """Apply a request under the row lock. Raises `ConnectionLost` only if the outcome of COMMIT is unknown."""
+    def _perform_locked(self, request: Request, in_doubt: bool) -> Reply:
+        """Apply a request under the row lock. Raises `ConnectionLost` only if the outcome of COMMIT is unknown.
+
+        During a freeze, a request that is ``in_doubt`` succeeds if an earlier attempt has applied it.
+        """
         resource = request.resource
         with self._sessions.borrow([resource]) as session:
             with translated(resource), below_floor(request):
-                [locked] = lock_marks(session, self._settings, [resource])
+                [locked] = lock_marks(session, self._settings, [resource], lookup=in_doubt)
                 self.max_bytes = locked.max_bytes
                 request.check_fits(locked.max_bytes)
                 is_missing = request.claimed and locked.mark is None  # the mark was retired, or the store lost it
@@ -205,6 +243,8 @@ class MySQLProtocol:
                 decision = request.judge(locked.mark, data_present=bool(locked.mark or locked.has_data), floor=floor)
                 mark = decision.mark
                 assert mark is not None
+                if in_doubt and decision.verdict is not Verdict.DUPLICATE:
+                    self._settings.check_server(resource, session.run("SELECT {1}").fetchall()[0])
                 reply = Reply()
                 if decision.verdict is Verdict.DUPLICATE:
                     reply = Reply(existed=mark.reply == EXISTED, duplicate=True)

@@ -9,11 +9,14 @@ from typing import Final
 
 from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore
+from ._errors import read_only
 
 # SHOW VARIABLES omits the variables that a server lacks, whereas SELECT would fail.
 VARIABLES: Final = """
 SHOW VARIABLES
-WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on', 'hostname', 'port')"""
+WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on')"""
+SERVER: Final = "CONCAT_WS(':', @@hostname, @@port, @@server_id)"
+_NOT_READ_ONLY: Final = "CONCAT(@@read_only) IN ('0', 'OFF')"  # a number, but one of four words since MariaDB 12
 _OFF: Final = ("0", "OFF")
 _PACKET: Final = "@@max_allowed_packet"
 _OVERHEAD: Final = 64 * 1024  # bytes reserved for the rest of the statement
@@ -24,7 +27,7 @@ class MySQLSettings:
     """A receiver's timeouts, in whole seconds as the server requires. Durability is checked whenever a mark is locked,
     because administrators often relax those settings temporarily for bulk loads.
 
-    ``variables`` is the latest result of `VARIABLES`, and ``database`` is the quoted name of the receiver's database.
+    ``variables`` and ``server`` are the latest results of `VARIABLES` and `SERVER`. ``database`` is a quoted name.
     """
 
     lock_timeout: int
@@ -32,6 +35,7 @@ class MySQLSettings:
     verify: bool
     variables: dict[str, str] = field(default_factory=dict)
     database: str = ""
+    server: str = ""
 
     @classmethod
     def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> MySQLSettings:
@@ -45,19 +49,18 @@ class MySQLSettings:
             )
         return cls(int(lock_timeout), int(idle_timeout), durability == "verify")
 
-    def for_session(self, *, for_users: bool) -> dict[str, int]:
+    def for_session(self, *, for_users: bool) -> dict[str, int | str]:
         """Return the session variables to set. MySQL has no timeout for idle transactions, so it gets
         ``wait_timeout`` instead, which also disconnects sessions that are idle outside a transaction.
         """
         idle = "idle_transaction_timeout" if "idle_transaction_timeout" in self.variables else "wait_timeout"
-        read_only = "transaction_read_only" if "transaction_read_only" in self.variables else "tx_read_only"
-        chosen = {
+        chosen: dict[str, int | str] = {
             "innodb_lock_wait_timeout": self.lock_timeout,
             "lock_wait_timeout": self.lock_timeout,  # for table locks
             idle: self.idle_timeout,
             "net_read_timeout": self.idle_timeout,
             "net_write_timeout": self.idle_timeout,
-            read_only: int(for_users),
+            self._freeze: 1 if for_users else "DEFAULT",
             "completion_type": 0,  # with CHAIN, a COMMIT would start a writable transaction that is never committed
         }
         if for_users and self.needs_named_lock:
@@ -65,6 +68,17 @@ class MySQLSettings:
         if self.is_galera:
             chosen["wsrep_sync_wait"] = 1  # this Galera node may lag behind the one that last wrote
         return chosen
+
+    @property
+    def _freeze(self) -> str:
+        return "transaction_read_only" if "transaction_read_only" in self.variables else "tx_read_only"
+
+    @property
+    def writable(self) -> tuple[str, str]:
+        """SQL conditions: ``read_only`` is off, and the server is not frozen. The server enforces neither for us,
+        because administrators are exempt from the first, and our READ WRITE transactions override the second.
+        """
+        return _NOT_READ_ONLY, f"NOT @@global.{self._freeze}"
 
     @property
     def is_galera(self) -> bool:
@@ -97,29 +111,32 @@ class MySQLSettings:
     @property
     def columns(self) -> str:
         """The SELECT list whose values `check_server` expects."""
-        if not self.verify:
-            return _PACKET
-        return (
-            f"{_PACKET}, @@innodb_flush_log_at_trx_commit, @@log_bin, @@sync_binlog, @@innodb_doublewrite, @@read_only"
-        )
+        durability = ", @@innodb_flush_log_at_trx_commit, @@log_bin, @@sync_binlog, @@innodb_doublewrite"
+        return f"{_PACKET}, @@read_only, @@global.{self._freeze}{durability if self.verify else ''}"
 
     @property
     def condition(self) -> str:
         """The requirements of `check_server` as an SQL condition."""
-        if not self.verify:
-            return "TRUE"
-        return (
-            "@@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@sync_binlog = 1 OR NOT @@log_bin) AND NOT @@read_only "
+        durable = (
+            " AND @@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@sync_binlog = 1 OR NOT @@log_bin) "
             "AND CONCAT(@@innodb_doublewrite) NOT IN ('0', 'OFF', 'DETECT_ONLY')"
         )
+        return " AND ".join(self.writable) + (durable if self.verify else "")
 
-    def check_server(self, resource: str, row: Sequence[object]) -> int:
-        """Raise `UnsafeStore` if the settings are not durable. Return the maximum size of a value in bytes."""
-        packet, *rest = map(text_of, row)
+    def check_server(self, resource: str, row: Sequence[object], *, lookup: bool = False) -> int:
+        """Raise `UnsafeStore` if the server is read-only or not durable. Return the maximum size of a value in bytes.
+
+        A ``lookup`` of an outcome is allowed during a freeze.
+        """
+        packet, is_read_only, is_frozen, *rest = map(text_of, row)
+        if is_read_only not in _OFF:
+            raise read_only(resource, "read_only is on")
+        if is_frozen not in _OFF and not lookup:
+            raise read_only(resource, f"the global {self._freeze} is on")
         if self.verify and (problems := _problems(*rest)):
             raise UnsafeStore(
                 resource,
-                f"this server is not durable or not usable, and nothing was changed: {'; '.join(problems)}. If the "
+                f"this server is not durable, and nothing was changed: {'; '.join(problems)}. If the "
                 'server is durable by other means, pass durability="asserted" to MySQLReceiver, or --asserted on the '
                 "command line",
             )
@@ -140,7 +157,7 @@ def text_of(value: object) -> str:
     return value.decode() if isinstance(value, bytes) else str(value)
 
 
-def _problems(flush: str, log_bin: str, sync_binlog: str, doublewrite: str, read_only: str) -> list[str]:
+def _problems(flush: str, log_bin: str, sync_binlog: str, doublewrite: str) -> list[str]:
     problems = []
     if flush not in ("1", "3"):
         problems.append(
@@ -157,6 +174,4 @@ def _problems(flush: str, log_bin: str, sync_binlog: str, doublewrite: str, read
             f"innodb_doublewrite is {doublewrite}: a crash during a write can corrupt data, unless the storage writes "
             "pages atomically, as ZFS does. Set innodb_doublewrite = ON in my.cnf"
         )
-    if read_only not in _OFF:
-        problems.append("it is read_only and may be a replica. Connect to the primary")
     return problems

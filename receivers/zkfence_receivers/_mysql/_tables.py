@@ -59,7 +59,9 @@ REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
 CONFIRM: Final = "SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE)"
 FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables
 
-READ: Final = "SELECT mark, data FROM {0}.zkfence_resources WHERE resource = %s"
-READ_MARK: Final = "SELECT mark FROM {0}.zkfence_resources WHERE resource = %s"
-READ_SIZE: Final = "SELECT OCTET_LENGTH(data) FROM {0}.zkfence_resources WHERE resource = %s"
+_ONE_ROW: Final = "FROM (SELECT 1) AS one LEFT JOIN {0}.zkfence_resources ON resource = %s"  # NULLs if it is missing
+READ: Final = f"SELECT mark, data {_ONE_ROW}"
+READ_MARK: Final = f"SELECT mark {_ONE_ROW}"
+READ_SIZE: Final = f"SELECT OCTET_LENGTH(data) {_ONE_ROW}"
+AWAIT_MARK: Final = "SELECT mark FROM {0}.zkfence_resources WHERE resource = %s LOCK IN SHARE MODE"
 PUT_RESET: Final = "INSERT INTO {0}.zkfence_resets (resource, record) VALUES (%s, %s)"

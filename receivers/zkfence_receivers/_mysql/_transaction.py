@@ -4,19 +4,30 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from typing import Final, Literal
+from functools import partial
+from typing import Any, Final, Literal
 
 import pymysql
 
-from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, annotate_outcome
+from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, annotate_outcome, connection_lost
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import Joined, orm_write_guard
-from ..words import OutcomeUnknown, ReceiverError, StoreFailed
+from ..words import OutcomeUnknown, ReceiverError, StoreFailed, UnsafeStore
 from ._begin_block import BlockOpener
+from ._block_connection import BlockConnection
 from ._connections import Connection, MySQLSession, MySQLSessionPool
-from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, is_retryable
+from ._errors import (
+    NO_SAVEPOINT,
+    READ_ONLY_TRANSACTION,
+    code_of,
+    driver_error,
+    is_lost,
+    is_retryable,
+    is_unusable_server,
+    translate,
+)
 from ._orm_connection import JoinedSession
-from ._protocol import MySQLProtocol
+from ._protocol import MySQLProtocol, translated
 from ._settings import MySQLSettings
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
@@ -40,10 +51,14 @@ class TransactionRunner:
         with borrowed as session:
             opener = BlockOpener(session, self._settings, self._requests.cache, block, isolation)
             marks = self._requests.retry(block.resource, opener.run)
-            opened = OpenBlock(resources, session.connection)
+            lent: Any = BlockConnection(session.connection)
+            opened = OpenBlock(resources, session.connection if joined else lent)
             try:
                 with opened, orm_write_guard(block.resource), session.watch.watching(session.connection):
-                    yield session.connection
+                    try:
+                        yield opened.connection
+                    finally:
+                        lent._end()
             except Exception as error:
                 if not opened.inherited:
                     self._explain(session, block, error)
@@ -52,6 +67,8 @@ class TransactionRunner:
             try:
                 self._close(session, block)
             except pymysql.Error as error:
+                if is_unusable_server(error):
+                    raise translate(block.resource, error) from error
                 self._explain(session, block, error)
                 raise
         for resource, mark in zip(resources, marks, strict=True):
@@ -59,14 +76,19 @@ class TransactionRunner:
 
     def database(self) -> str:
         if not self._settings.database:
-            self._requests.check()
+            with self._sessions.borrow() as session, translated(""):
+                session.run_first("DO 0")  # connecting reads the name
         return self._settings.database[1:-1].replace("``", "`").replace("%%", "%")
 
     @contextlib.contextmanager
     def _join(self, joined: Joined) -> Iterator[MySQLSession]:
         self.database()  # call before taking the slot, because a nested request would bypass the connection limit
         with self._sessions.limit.slot(counted=False), contextlib.closing(JoinedSession(joined, self._settings)) as one:
-            yield one
+            try:
+                yield one
+            except Exception as error:
+                joined.lost |= is_unusable_server(error)  # the ORM's pool would keep it after a switchover
+                raise
 
     def _close(self, session: MySQLSession, block: TransactionBlock) -> None:
         """Commit the block. Raises a PyMySQL error if a conflict rolled the transaction back.
@@ -123,11 +145,14 @@ class TransactionRunner:
         `CommitWatch` tracks.
         """
         session.close()  # the user's SQL may have begun another transaction
-        try:
-            found, floors = self._requests.retry(block.resource, lambda: self._requests.read_outcome(block))
-        except (ConnectionLost, ReceiverError) as error:
-            raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
         aborted = lost is not None and not (committing or session.watch.may_have_committed)
+        look_up = partial(self._requests.read_outcome, block, session.server)
+        try:
+            found, floors = self._requests.retry(block.resource, look_up)
+        except (ConnectionLost, ReceiverError) as error:
+            if lost and aborted and isinstance(error, UnsafeStore):
+                raise connection_lost(block.resource, lost) from error
+            raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
         if session.is_on_other_server and not (aborted or block.recorded_in(found)):
             raise block.unknown("the transaction has ended, and the session and the receiver use different servers")
         block.resolve(found, floors, lost, by_user=not committing, aborted=aborted)

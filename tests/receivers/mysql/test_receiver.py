@@ -32,7 +32,7 @@ def test_names_equal_under_collation_are_distinct_resources(bench: Bench) -> Non
 
 
 @pytest.mark.parametrize(
-    ("name", "value"), [("innodb_flush_log_at_trx_commit", 2), ("read_only", 1), ("innodb_flush_log_at_trx_commit", 0)]
+    ("name", "value"), [("innodb_flush_log_at_trx_commit", 2), ("innodb_flush_log_at_trx_commit", 0)]
 )
 def test_non_durable_server_is_rejected(bench: Bench, name: str, value: int) -> None:
     store, asserted_store = bench.open(), bench.open(durability="asserted")
@@ -45,14 +45,12 @@ def test_non_durable_server_is_rejected(bench: Bench, name: str, value: int) -> 
     handle.write(b"data")
 
 
-@pytest.mark.parametrize(
-    ("values", "name"), [((1, 1, 0, 1, 0), "sync_binlog"), ((1, 0, 0, "OFF", 0), "innodb_doublewrite")]
-)
+@pytest.mark.parametrize(("values", "name"), [((1, 1, 0, 1), "sync_binlog"), ((1, 0, 0, "OFF"), "innodb_doublewrite")])
 def test_settings_unsafe_on_power_failure_are_rejected(values: tuple[object, ...], name: str) -> None:
     settings = MySQLSettings.of(15, 10, "verify")
-    assert settings.check_server("r", (1_000_000, 1, 0, 0, 1, 0)) > 400_000
+    assert settings.check_server("r", (1_000_000, 0, 0, 1, 0, 0, 1)) > 400_000
     with pytest.raises(UnsafeStore, match=rf"{name} is .*in my.cnf"):
-        settings.check_server("r", (1_000_000, *values))
+        settings.check_server("r", (1_000_000, 0, 0, *values))
 
 
 def test_non_transactional_tables_are_rejected(bench: Bench) -> None:

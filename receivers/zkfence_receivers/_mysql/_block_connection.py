@@ -1,0 +1,62 @@
+"""The connection object of one ``transaction()`` block, which stops working when the block ends."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Self
+
+_LOCAL: Final = frozenset({"escape", "literal", "fileno", "thread_id"})  # these send nothing
+# Cleanup still succeeds after the block. mysqlclient's cursors call next_result() until it returns -1 when they close.
+_CLEANUP: Final = {"close": None, "next_result": -1}
+_ENDED: Final = (
+    "the transaction() block of this connection has ended, and nothing was sent. Wait for the block's threads before "
+    "leaving it, or open another block"
+)
+
+
+class BlockConnection:
+    """Stands in for a driver's connection, also in ``isinstance``. Without it, a thread that outlives its block would
+    write into the transaction of whichever block reuses the connection.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        vars(self).update(_driver=connection, _calling=threading.RLock(), _ended=False)
+
+    def _end(self) -> None:
+        """Reject further calls, and wait for a call that another thread has in flight."""
+        vars(self).update(_ended=True, open=False)
+        with self._calling:
+            pass
+
+    def cursor(self, *arguments: Any, **options: Any) -> Any:
+        cursor = self._call("cursor", self._driver.cursor, *arguments, **options)
+        cursor.connection = self
+        return cursor
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return type(self._driver)
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._driver, name)
+        is_call = callable(found) and name not in _LOCAL and not isinstance(found, type)
+        return partial(self._call, name, found) if is_call else found
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._driver, name, value)
+
+    def _call(self, name: str, method: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+        with self._calling:
+            if not self._ended:
+                return method(*arguments, **options)
+        if name not in _CLEANUP:
+            raise self._driver.InterfaceError(0, _ENDED)
+        return _CLEANUP[name]
