@@ -23,17 +23,7 @@ from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
-from ._sessions import (
-    LIFETIME,
-    PROBE,
-    READ_ONLY,
-    RESET_ROLE,
-    RESET_ROLE_AT_COMMIT,
-    Turn,
-    lent,
-    note_probe,
-    session_user,
-)
+from ._sessions import LIFETIME, PROBE, READ_ONLY, RESET_ROLE, ROLE_AT_COMMIT, Turn, alias_of, note_probe, session_user
 from ._settings import PostgresSettings
 from ._steps import (
     COMMIT,
@@ -78,7 +68,6 @@ class ConnectionSource(ABC):
     """A thread-safe source of connections, each used by one thread at a time. Raises psycopg errors."""
 
     borrowed = True  # the user owns the connections, so autocommit must be restored
-    lends = True  # a block gets a connection object that ends with it
 
     @abstractmethod
     def take(self) -> Connection: ...
@@ -208,8 +197,6 @@ _turns: Final[WeakKeyDictionary[Connection, Turn[threading.Lock]]] = WeakKeyDict
 class SingleConnection(ConnectionSource):
     """A single connection supplied by the user. A lock serializes its use across threads and receivers."""
 
-    lends = False
-
     def __init__(self, connection: Connection, settings: PostgresSettings) -> None:
         self._connection = connection
         self._settings = settings
@@ -324,10 +311,10 @@ class BorrowedConnection:
     def get(self) -> Connection:
         return self._connection or self._take(self._connections.take)
 
-    def lend(self, connection: Connection) -> contextlib.AbstractContextManager[Connection]:
-        """Return a context manager for the connection object that the user's block receives."""
+    def lend(self, connection: Connection) -> Connection:
+        """Return the connection object that the user's block receives."""
         self._user = None if self._connections.borrowed else session_user(connection)
-        return lent(connection) if self._connections.lends else contextlib.nullcontext(connection)
+        return connection if isinstance(self._connections, SingleConnection) else alias_of(connection)
 
     def execute(self, step: Step) -> list[Result]:
         """Execute a step. Raises `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejects it."""
@@ -343,7 +330,7 @@ class BorrowedConnection:
                     return []
                 case Commit():
                     if self._user is not None:
-                        step = Commit(step.check + b", " + RESET_ROLE_AT_COMMIT)
+                        step = Commit(step.check + b", " + ROLE_AT_COMMIT)
                     results = send(connection, step.send())
                     if self._user == session_user(connection):
                         self._user = None

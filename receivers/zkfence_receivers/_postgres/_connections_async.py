@@ -30,17 +30,7 @@ from ._connections import (
     may_prepare,
     own_options,
 )
-from ._sessions import (
-    LIFETIME,
-    PROBE,
-    READ_ONLY,
-    RESET_ROLE,
-    RESET_ROLE_AT_COMMIT,
-    Turn,
-    lent,
-    note_probe,
-    session_user,
-)
+from ._sessions import LIFETIME, PROBE, READ_ONLY, RESET_ROLE, ROLE_AT_COMMIT, Turn, alias_of, note_probe, session_user
 from ._settings import PostgresSettings
 from ._steps import (
     COMMIT,
@@ -65,7 +55,6 @@ Cursor: TypeAlias = "psycopg.AsyncCursor[tuple[Any, ...]]"
 
 class ConnectionSource(ABC):
     borrowed = True  # the user owns the connections, so autocommit must be restored
-    lends = True  # a block gets a connection object that ends with it
 
     @abstractmethod
     async def take(self) -> AsyncConnection: ...
@@ -180,8 +169,6 @@ _turns: Final[WeakKeyDictionary[AsyncConnection, Turn[asyncio.Lock]]] = WeakKeyD
 
 
 class SingleConnection(ConnectionSource):
-    lends = False
-
     def __init__(self, connection: AsyncConnection, settings: PostgresSettings) -> None:
         self._connection = connection
         self._settings = settings
@@ -249,9 +236,9 @@ class BorrowedConnection:
     async def get(self) -> AsyncConnection:
         return self._connection or await self._take(self._connections.take)
 
-    def lend(self, connection: AsyncConnection) -> contextlib.AbstractContextManager[AsyncConnection]:
+    def lend(self, connection: AsyncConnection) -> AsyncConnection:
         self._user = None if self._connections.borrowed else session_user(connection)
-        return lent(connection) if self._connections.lends else contextlib.nullcontext(connection)
+        return connection if isinstance(self._connections, SingleConnection) else alias_of(connection)
 
     async def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):
@@ -266,7 +253,7 @@ class BorrowedConnection:
                     return []
                 case Commit():
                     if self._user is not None:
-                        step = Commit(step.check + b", " + RESET_ROLE_AT_COMMIT)
+                        step = Commit(step.check + b", " + ROLE_AT_COMMIT)
                     results = await send(connection, step.send())
                     if self._user == session_user(connection):
                         self._user = None

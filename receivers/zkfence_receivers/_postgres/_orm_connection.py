@@ -27,7 +27,8 @@ class JoinedConnection:
     def get(self) -> Connection:
         return self._connection
 
-    lend = staticmethod(contextlib.nullcontext)
+    def lend(self, connection: Connection) -> Connection:
+        return connection
 
     def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):

@@ -26,7 +26,8 @@ class JoinedConnection:
     async def get(self) -> AsyncConnection:
         return self._connection
 
-    lend = staticmethod(contextlib.nullcontext)
+    def lend(self, connection: AsyncConnection) -> AsyncConnection:
+        return connection
 
     async def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):

@@ -24,8 +24,9 @@ from ._orm_connection import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
+from ._sessions import block_mode
 from ._settings import Durability, PostgresSettings
-from ._steps import Connection, Steps, begin_mode, status_of
+from ._steps import Connection, Steps, status_of
 from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")
@@ -268,13 +269,10 @@ class PostgresReceiver(Receiver):
             try:
                 block = drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = runner.get()
+                lent = runner.lend(connection)
+                opened = OpenBlock(resources, lent)
                 try:
-                    with (
-                        runner.lend(connection) as lent,
-                        OpenBlock(resources, lent) as opened,
-                        orm_write_guard(block.resource),
-                        begin_mode(lent, "READ ONLY"),
-                    ):
+                    with opened, orm_write_guard(block.resource), block_mode(lent, connection):
                         yield lent
                 except Exception as error:
                     if not opened.inherited:

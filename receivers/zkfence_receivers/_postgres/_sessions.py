@@ -13,7 +13,7 @@ from weakref import WeakSet
 import psycopg
 
 from ._settings import PostgresSettings
-from ._steps import AsyncConnection, Connection, Row, Send, Statement
+from ._steps import AsyncConnection, Connection, Row, Send, Statement, begin_mode
 
 C = TypeVar("C", "Connection", "AsyncConnection")
 L = TypeVar("L")
@@ -24,18 +24,10 @@ LIFETIME: Final = 300.0
 # address has moved or the database was thawed. The parameters that the server reports would not do: poolers cache them.
 READ_ONLY: Final[WeakSet[Connection | AsyncConnection]] = WeakSet()
 ON_PRIMARY: Final = b"/*NO LOAD BALANCE*/ "  # Pgpool-II's prefix for a query that must not go to a standby
-PROBE: Final = Send(
-    (
-        Statement(
-            ON_PRIMARY + b"SELECT pg_backend_pid(), "
-            b"pg_is_in_recovery() OR current_setting('default_transaction_read_only')::boolean"
-        ),
-    )
-)
+_IS_READ_ONLY: Final = b"pg_is_in_recovery() OR current_setting('default_transaction_read_only')::boolean"
+PROBE: Final = Send((Statement(ON_PRIMARY + b"SELECT pg_backend_pid(), " + _IS_READ_ONLY),))
 # An expression that resets the role when the transaction commits. Deferred triggers still run with the block's role.
-RESET_ROLE_AT_COMMIT: Final = (
-    b"set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0), true)"
-)
+ROLE_AT_COMMIT: Final = b"set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0), true)"
 RESET_ROLE: Final = Send((Statement(b"RESET SESSION AUTHORIZATION; RESET ROLE"),), autocommit=True)
 
 _holding: Final[ContextVar[object]] = ContextVar("zkfence_single_connection", default=False)
@@ -76,24 +68,30 @@ def session_user(connection: Connection | AsyncConnection) -> bytes:
     return connection.pgconn.parameter_status(b"session_authorization") or b""
 
 
-@contextlib.contextmanager
-def lent(connection: C) -> Generator[C, None, None]:
-    """Yield a second object for the connection, which fails after the ``with`` block, as do its cursors. Otherwise a
-    task that outlives its block could add statements to the transaction of the next one.
-
-    Both objects share the lock, so the receiver waits for a statement in flight, and the prepared statements.
+def alias_of(connection: C) -> C:
+    """Return a second object for the connection. It shares the prepared statements, and the lock, so that the receiver
+    waits for a statement in flight.
     """
-    kind = connection.__class__
-    loan = object.__new__(kind)
-    vars(loan).update(vars(connection))
+    alias = object.__new__(connection.__class__)
+    vars(alias).update(vars(connection))
+    return alias
+
+
+@contextlib.contextmanager
+def block_mode(lent: Connection | AsyncConnection, connection: object) -> Generator[None, None, None]:
+    """Run the user's block on ``lent``. If that is an alias of ``connection``, it and its cursors fail afterwards.
+    Otherwise a task that outlives its block could add statements to the transaction of the next one.
+    """
     try:
-        yield loan
+        with begin_mode(lent, "READ ONLY"):
+            yield
     finally:
-        loan.__class__ = _ended(kind)
+        if lent is not connection:
+            lent.__class__ = _ended(lent.__class__)  # type: ignore[arg-type]
 
 
 @cache
-def _ended(kind: type[C]) -> type[C]:
+def _ended(kind: type) -> type:
     """Return a subclass that performs no I/O, all of which passes through ``wait``. Fetched results stay readable."""
 
     def wait(*arguments: object, **options: object) -> NoReturn:

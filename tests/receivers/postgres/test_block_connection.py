@@ -1,0 +1,141 @@
+"""A block's connection object and role end with the block."""
+
+# ruff: noqa: PT012  # the exception is raised when the block exits
+
+import asyncio
+import contextlib
+import logging
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from zkfence_receivers import StaleToken, StoreBusy, Token, TransactionEnded, aio
+from zkfence_receivers._postgres import _connections, _connections_async
+
+from .tools.bench import LOCK, Grant
+from .tools.clients import add, done, each_client, entered, opened, value_of
+
+
+@each_client("conninfo", "pool")
+@pytest.mark.parametrize("fails", [False, True])
+async def test_ended_block_cannot_touch_later_blocks(bench, kind, fails):
+    async with opened(bench, kind) as store:
+        with contextlib.suppress(KeyError):
+            async with entered(store.transaction("r", Grant(1))) as old:
+                cursor, result = old.cursor(), await done(old.execute("SELECT ARRAY['ä']"))
+                if fails:
+                    raise KeyError
+        assert await done(result.fetchall()) == [(["ä"],)]
+        for token in 2, 3, 4:  # a pool takes its connections in turn
+            async with entered(store.transaction("r", Grant(token))) as new:
+                await add(bench, new, token)
+                for late in lambda: add(bench, old, 90), lambda: add(bench, cursor, 91), old.commit, old.rollback:
+                    with pytest.raises(psycopg.OperationalError, match="block has ended"):
+                        await done(late())
+                await done(old.close())
+    assert bench.rows == [2, 3, 4]
+
+
+def test_failed_block_discards_running_and_queued_statements(bench):
+    async def main():
+        async with opened(bench, "asyncio-conninfo") as store:
+            bench.sql("BEGIN; LOCK {}.rows")
+            with pytest.raises(KeyError):
+                async with store.transaction("r", Grant(1)) as connection:
+                    siblings = [asyncio.create_task(add(bench, connection, number)) for number in (1, 2, 3)]
+                    await asyncio.sleep(0)  # the first is sent, and the others queue behind it
+                    asyncio.get_running_loop().call_soon(bench.sql, "COMMIT")
+                    raise KeyError
+            async with store.transaction("r", Grant(2)) as connection:
+                _, *queued = await asyncio.gather(*siblings, return_exceptions=True)
+                assert [type(each) for each in queued] == [psycopg.OperationalError] * 2
+                await add(bench, connection, 4)
+
+    asyncio.run(main())
+    assert bench.rows == [4]
+
+
+@each_client("conninfo")
+@pytest.mark.parametrize("change", ["ROLE", "SESSION AUTHORIZATION"])
+async def test_role_is_reset_however_the_block_ends(bench, kind, change):
+    bench.sql("CREATE ROLE {}_own SUPERUSER; CREATE ROLE {}_other SUPERUSER")
+    identity = "SELECT concat_ws(' ', current_user, session_user, pg_backend_pid())"
+    async with opened(bench, kind, bench.qualify(f"{bench.server.dsn} options=-crole={{}}_own")) as store:
+        handle, seen = await done(store.claim("r", Grant(1))), set()
+        for statements, fails in ("", False), ("", True), ("; COMMIT", False), ("; COMMIT", True), ("", False):
+            with contextlib.suppress(KeyError, TransactionEnded):
+                async with entered(handle.transaction()) as connection:
+                    seen.add(await value_of(connection, identity))
+                    await done(connection.execute(bench.qualify(f"SET {change} {{}}_other{statements}")))
+                    if fails:
+                        raise KeyError
+    assert [each.split()[:2] for each in seen] == [[f"{bench.schema}_own", "postgres"]]
+
+
+def test_deferred_trigger_runs_with_role_of_block(bench):
+    bench.sql("""CREATE ROLE {} SUPERUSER; CREATE TABLE {}.seen (name text);
+        CREATE FUNCTION {}.note() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN INSERT INTO {}.seen VALUES (current_user); RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER note AFTER INSERT ON {}.rows INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION {}.note()""")
+    with bench.open().transaction("r", Grant(1)) as connection:
+        connection.execute(bench.qualify("SET LOCAL ROLE {}"))
+        bench.add(connection, 1)
+    assert bench.sql("SELECT name FROM {}.seen") == [(bench.schema,)]
+
+
+@each_client("connection")
+async def test_own_connection_keeps_its_session_state(bench, kind):
+    bench.sql("CREATE ROLE {} SUPERUSER")
+    async with opened(bench, kind) as store:
+        async with entered(store.transaction("r", Grant(1))) as connection:
+            await done(connection.execute(bench.qualify("SET ROLE {}")))
+        assert await value_of(connection, "SELECT current_user") == bench.schema
+
+
+@each_client("conninfo")
+async def test_old_connection_is_replaced(bench, kind, monkeypatch):
+    for module in _connections, _connections_async:
+        monkeypatch.setattr(module, "LIFETIME", -1)
+    async with opened(bench, kind) as store:
+        pids = set()
+        for token in 1, 2:
+            async with entered(store.transaction("r", Grant(token))) as connection:
+                pids.add(connection.info.backend_pid)
+    assert len(pids) == 2
+
+
+@pytest.mark.slow
+def test_tasks_of_block_fail_before_the_single_connection_is_terminated(bench):
+    async def main():
+        async with await psycopg.AsyncConnection.connect(bench.server.dsn) as connection:
+            store = aio.PostgresReceiver(connection, schema=bench.schema, idle_timeout=3, lock_timeout=300)
+            other = await store.claim("other", Grant(1))
+            with pytest.raises(StoreBusy, match="one connection"):
+                async with asyncio.timeout(60), store.transaction("r", Grant(1)):
+                    await asyncio.gather(other.read(), store.mark("r"))
+            async with store.transaction("r", Grant(1)):
+                unawaited = asyncio.create_task(other.write(b"later"))
+                await asyncio.sleep(0)
+            await unawaited
+
+    asyncio.run(main())
+
+
+def test_thread_waits_only_lock_timeout_for_single_connection(bench):
+    with bench.server.connect() as connection, ThreadPoolExecutor() as pool:
+        impatient = bench.open(connection, idle_timeout=0.01, lock_timeout=0.05)
+        with bench.open(connection, idle_timeout=100, lock_timeout=200).transaction("r", Grant(1)):
+            assert isinstance(pool.submit(impatient.mark, "r").exception(60), StoreBusy)
+
+
+@each_client("conninfo")
+async def test_rejection_in_pipeline_is_not_logged(bench, kind, caplog):
+    bench.open()._raise_floor(LOCK, Token(100), all_upgraded=True)
+    async with opened(bench, kind) as store:
+        with caplog.at_level(logging.WARNING):
+            for _ in range(30):  # psycopg logs only if the error arrives before the batch is complete
+                with pytest.raises(StaleToken):
+                    await done(store.claim("r", Grant(1)))
+    assert caplog.messages == []

@@ -1,0 +1,87 @@
+"""Requests reach the primary or fail, when an address or a proxy leads to a standby."""
+
+import contextlib
+
+import pytest
+
+from tests.tools.postgres_standby import PostgresStandby
+from tests.tools.proxy import PlainLink, Proxy
+from zkfence_receivers import UnsafeStore
+from zkfence_receivers._health import check_health
+from zkfence_receivers.testing import LocalPostgres
+
+from .tools.bench import Bench, Grant
+from .tools.clients import add, done, each_client, entered, opened
+from .tools.guard import stamp
+from .tools.splitter import Splitter
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with LocalPostgres() as primary:
+        rules = primary.folder / "data" / "pg_hba.conf"  # the splitter cannot authenticate
+        rules.write_text(rules.read_text().replace("scram-sha-256", "trust"))
+        primary.stop()
+        primary.restart()
+        with PostgresStandby(primary) as standby:
+            yield primary, standby
+
+
+@pytest.fixture
+def bench(servers):
+    with contextlib.closing(Bench(servers[0])) as bench:
+        yield bench
+
+
+@pytest.fixture
+def standby(servers, bench):
+    """A standby that has the schema and the value ``old``, and then stops replaying."""
+    standby = servers[1]
+    bench.open().claim("r", Grant(7)).write(b"old")
+    standby.catch_up()
+    with standby.connect(autocommit=True) as admin:
+        admin.execute("SELECT pg_wal_replay_pause()")
+        yield standby
+        admin.execute("SELECT pg_wal_replay_resume()")
+
+
+@each_client("conninfo", "pool")
+async def test_receiver_follows_address_from_standby_to_primary(bench, standby, kind):
+    with Proxy(f"127.0.0.1:{standby.port}", PlainLink) as address:
+        async with opened(bench, kind, bench.server.dsn_at(address.port)) as store:
+            with pytest.raises(UnsafeStore, match="standby"):
+                await done(store.claim("r", Grant(8)))
+            assert (await done(store.mark("r"))).token == 7  # inspecting a standby is allowed
+            address.target = f"127.0.0.1:{bench.server.port}"
+            failures = 0
+            for token in range(8, 14):
+                try:
+                    async with entered(store.transaction("r", Grant(token))) as connection:
+                        await add(bench, connection, token)
+                except UnsafeStore:  # a pool was still opening a connection when the address moved
+                    failures += 1
+    assert failures <= (3 if kind.endswith("pool") else 0)
+    assert bench.rows[-1] == 13
+
+
+@each_client("conninfo")
+@pytest.mark.parametrize("obeys_hint", [True, False])
+async def test_read_never_returns_value_of_standby(bench, standby, kind, obeys_hint):
+    with Splitter(bench.server.port, standby.port, obeys_hint=obeys_hint) as proxy:
+        async with opened(bench, kind, proxy.dsn) as store:
+            handle = await done(store.claim("r", stamp(7)))
+            await done(handle.write(b"new"))
+            if obeys_hint:
+                assert await done(handle.read()) == b"new"
+            else:
+                with pytest.raises(UnsafeStore, match="load balancing"):
+                    await done(handle.read())
+
+
+def test_health_check_detects_proxy_that_reads_from_standby(bench, standby):
+    check_health(bench.open())
+    splitter = Splitter(bench.server.port, standby.port, obeys_hint=True)
+    with splitter as proxy, pytest.raises(UnsafeStore, match="Pgpool-II"):
+        check_health(bench.open(proxy.dsn))
