@@ -28,9 +28,10 @@ def servers(pair):
     for server in pair:
         for statement in ("SET GLOBAL read_only = OFF", "SET GLOBAL TRANSACTION READ WRITE"):
             server.sql(statement)
-        server.sql("DROP TABLE IF EXISTS zkfence_resources, zkfence_outbox")
         with MySQLReceiver(server.url) as store:
             store.migrate()
+            server.sql("DELETE FROM zkfence_resources")
+            server.sql("DELETE FROM zkfence_outbox")
             store.claim("r", Grant(1)).write(b"0")
     return pair
 
