@@ -89,7 +89,10 @@ _RAISE: Final = "INSERT INTO {0}.zkfence_floors VALUES (%s, %s) ON DUPLICATE KEY
 _PAGE: Final = """
 SELECT resource, mark FROM {0}.zkfence_resources WHERE resource > %s AND mark IS NOT NULL AND data IS NULL
 ORDER BY resource LIMIT 200"""
-_DELETE: Final = "DELETE FROM {0}.zkfence_resources WHERE resource IN (<list>) AND mark IN (<list>) AND data IS NULL"
+# A table scan would lock every mark, and deadlock with callers of ``zkfence_fence``.
+_DELETE: Final = """
+DELETE {0}.zkfence_resources FROM {0}.zkfence_resources FORCE INDEX (PRIMARY)
+WHERE resource IN (<list>) AND mark IN (<list>) AND data IS NULL"""
 _CLEAR: Final = "UPDATE {0}.zkfence_resources SET mark = NULL WHERE resource = %s"
 
 

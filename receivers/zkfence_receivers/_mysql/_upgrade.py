@@ -94,9 +94,9 @@ def _replace(session: MySQLSession, kind: str, name: str, statement: str, versio
         return
     run_with_short_waits(session, statement.replace(name, spare, 1))
     _copy_grants(session, name, spare)
-    if version is not None and version < _version(statement):
-        run_with_short_waits(session, f"DROP {kind} {name}")
-    run_with_short_waits(session, statement)
+    if version is None or version < _version(statement):
+        run_with_short_waits(session, f"DROP {kind} IF EXISTS {name}")
+        run_with_short_waits(session, statement.replace(" IF NOT EXISTS", "", 1))  # fails if 0.3.0 has recreated it
     _copy_grants(session, spare, name)
     run_with_short_waits(session, f"DROP {kind} {spare}")
 

@@ -73,6 +73,14 @@ def test_new_resource_is_claimed_while_retirement_waits_for_unrelated_block(benc
     assert store._floors() == {"n/order-": 3}
 
 
+def test_marks_are_deleted_while_unrelated_block_is_open(bench, store):
+    with store.transaction({f"order-{number}": stamp(5, lock=LOCK) for number in range(50)}):
+        pass
+    raise_floor(store, 7)
+    with job(store, 7, "report", "n/report"):
+        assert sum(bench.open_with_short_lock_timeout()._retire("n/order-")) == 50
+
+
 @pytest.mark.slow
 def test_data_only_dump_loads_after_migrate_and_check(bench, store):
     store.claim("kept", stamp(5, lock=LOCK)).write(b"data below the floor")
