@@ -49,7 +49,7 @@ class _Session(socketserver.BaseRequestHandler):
                 batch = [_read(self.request)]
                 while batch[-1][:1] not in b"QS":
                     batch.append(_read(self.request))
-                query = batch[0][5:].lstrip(b"\0")
+                query = next((each[5:].lstrip(b"\0") for each in batch if each[:1] in b"PQ"), b"")
                 pinned = self.server.obeys_hint and query.startswith(b"/*NO LOAD BALANCE*/")
                 plain = responses.endswith(b"I") and _READ.match(query) and not pinned
                 responses = _exchange(standby if plain else primary, b"".join(batch))
