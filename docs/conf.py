@@ -55,7 +55,7 @@ NAVIGATION = {
         "tokens",
     ],
     "Services": ["gateway", "endpoints", "outbox", "redis-protocol", "sql-protocol"],
-    "Operations": ["configuration", "deploy", "errors", "security", "monitoring", "operations", "repair"],
+    "Operations": ["configuration", "deploy", "errors", "security", "monitoring", "operations", "maintenance", "repair"],
     "Demo and testing": ["demo", "../docker/README", "../examples/README", "testing", "verify"],
     "API reference": ["api/zkfence/index", "api/zkfence/*", "api/zkfence_receivers/index", "api/zkfence_receivers/*"],
     "For maintainers": ["architecture", "internals/*", "../CONTRIBUTING", "../tests/README", "../CHANGELOG"],

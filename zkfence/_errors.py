@@ -199,7 +199,7 @@ class EpochExhausted(LockError):
     def __init__(self, namespace: str) -> None:
         super().__init__(
             f"namespace {namespace} has issued its last epoch, so it cannot open new locks. Close it and use another "
-            'namespace, as described under "Replacing a namespace" in `zkfence docs repair`'
+            'namespace, as described under "Replacing a namespace" in `zkfence docs maintenance`'
         )
         self.namespace = namespace
 

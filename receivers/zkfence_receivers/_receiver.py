@@ -391,8 +391,8 @@ class Request:
                 self.resource,
                 "the store has forgotten a claim that it had acknowledged",
                 "Check that this is the database where the claim was made. If it was emptied or restored from a "
-                "backup, other writes are missing too and older workers must be stopped: see `zkfence docs repair`. "
-                "Then acquire the lock again and reread the data",
+                "backup, other writes are missing too and older workers must be stopped: see "
+                "`zkfence docs maintenance`. Then acquire the lock again and reread the data",
             )
         decision = admit(mark, self.stamp, self.action, self.digest, data_present=data_present, floor=floor)
         if decision.verdict is not Verdict.ADMITTED:

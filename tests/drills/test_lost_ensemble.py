@@ -10,7 +10,7 @@ import psycopg
 import zkfence
 from zkfence_receivers import Token, WrongNamespace
 
-from .tools.bank import ACCOUNTS
+from .tools.ledgers import ACCOUNTS
 from .tools.procedures import commands, run
 
 BUSY, DORMANT = ACCOUNTS[:-8], ACCOUNTS[-8:]
@@ -57,7 +57,7 @@ def test_all_accounts_recover_after_late_adoption(bank, ensemble):
 
     bank.retirement.stop()  # its next run would hide whether the documented command works
     advised = shlex.split(bank.errors[0].command)
-    run(bank, adopt, id=advised[advised.index("--id") + 1], above=overestimated_token(bank.dsn))
+    run(bank, adopt, id=advised[advised.index("--id") + 1], above=overestimated_token(bank.ledger.url))
     locked_out = bank.locked_out()
     assert PAUSED in locked_out
     assert locked_out.isdisjoint(of_lost_id)

@@ -1,4 +1,4 @@
-"""Drill of docs/operations.md, "Upgrading ZooKeeper": from the system's version to that of `make test-current`."""
+"""Drill of docs/maintenance.md, "Upgrading ZooKeeper": from the system's version to that of `make test-current`."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def versions(report: str) -> dict[str, str]:
 
 
 def test_transfers_continue_through_rolling_upgrade(bank, ensemble):
-    (check,) = commands("operations.md", "Upgrading ZooKeeper")
+    (check,) = commands("maintenance.md", "Upgrading ZooKeeper")
 
     def wait_for_all_servers() -> str:
         reports = []

@@ -5,20 +5,19 @@ from __future__ import annotations
 import itertools
 import random
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
-
-import psycopg
+from typing import Any, Final, NamedTuple
 
 import zkfence
 from tests.tools.waiting import eventually
-from zkfence_receivers import PostgresReceiver, StaleToken, Stamp, WrongNamespace
+from zkfence_receivers import OutcomeUnknown, StaleToken, Stamp, StoreFailed, UnsafeStore, WrongNamespace
 
-PREFIX: Final = "order-"  # as in the documented commands
-ACCOUNTS: Final = tuple(f"{PREFIX}{number}" for number in range(32))
-_OPENING_BALANCE: Final = 1000
+from .ledgers import ACCOUNTS, OPENING_BALANCE, PREFIX, Ledger, Transfer
+
+UNAVAILABLE: Final = (StoreFailed, UnsafeStore, OutcomeUnknown)  # what docs/maintenance.md tells workers to expect
 _WORKERS: Final = 3
 # Workers contend for a few accounts and then move on, so that ZooKeeper can remove the locks of the others.
 _WINDOW: Final = 3
@@ -43,12 +42,11 @@ class _Rollback(Exception):
 class Task:
     """Threads that each repeat a job with a separate client and receiver. They can be stopped and started again."""
 
-    def __init__(
-        self, bank: Bank, job: Callable[[zkfence.Client, PostgresReceiver], None], threads: int, interval: float
-    ) -> None:
+    def __init__(self, bank: Bank, job: Callable[[zkfence.Client, Any], None], threads: int, interval: float) -> None:
         self._bank, self._job, self._size, self._interval = bank, job, threads, interval
         self._stopping = threading.Event()
         self._threads: list[threading.Thread] = []
+        self._succeeded: dict[threading.Thread, float] = {}  # when each thread's last successful job began
 
     def start(self) -> None:
         assert not self._threads
@@ -62,11 +60,16 @@ class Task:
         eventually(lambda: not any(thread.is_alive() for thread in self._threads), "the jobs finish")
         self._threads = []
 
+    def has_succeeded_since(self, moment: float) -> bool:
+        return all(self._succeeded.get(thread, 0.0) > moment for thread in self._threads)
+
     def _run(self) -> None:
-        with self._recording_errors(), self._bank.connect() as zk, PostgresReceiver(self._bank.dsn) as store:
+        with self._recording_errors(), self._bank.connect() as zk, self._bank.ledger.open() as store:
             while not self._stopping.wait(self._interval):
                 with self._recording_errors():
+                    began = time.monotonic()
                     self._job(zk, store)
+                    self._succeeded[threading.current_thread()] = began
 
     @contextmanager
     def _recording_errors(self) -> Iterator[None]:
@@ -77,14 +80,14 @@ class Task:
 
 
 class Bank:
-    """Accounts in a protected table, the tasks that use them, and a record of what was acknowledged.
+    """The tasks that use a ledger, and a record of what was acknowledged.
 
     ``active`` has the accounts that workers use. ``expected_errors`` has those that a task may get; others fail the
     drill. Tasks read ``namespace`` when they start.
     """
 
-    def __init__(self, hosts: str, store: PostgresReceiver, dsn: str) -> None:
-        self.hosts, self.store, self.dsn = hosts, store, dsn
+    def __init__(self, hosts: str, ledger: Ledger) -> None:
+        self.hosts, self.ledger = hosts, ledger
         self.namespace = "/zkfence"
         self.active = ACCOUNTS
         self.expected_errors: tuple[type[Exception], ...] = ()
@@ -97,15 +100,10 @@ class Bank:
         # Events are ordered by ticks, because the order of tokens is under test.
         self._ticks = itertools.count(1)
         self._mutex = threading.Lock()
-        self._balances = dict.fromkeys(ACCOUNTS, _OPENING_BALANCE)
+        self._acknowledged: list[Transfer] = []  # for each account, in the order of the commits
+        self._unknown: set[Transfer] = set()
         self._written = dict.fromkeys(ACCOUNTS, 0)  # when the last acknowledged writer began to acquire
         self._saved: list[_Saved] = []
-        store.migrate()
-        with psycopg.connect(dsn) as connection:
-            connection.execute("CREATE TABLE accounts (id integer PRIMARY KEY, balance integer)")
-            for account in ACCOUNTS:
-                connection.execute("INSERT INTO accounts VALUES (%s, %s)", [_id(account), _OPENING_BALANCE])
-        store.protect("accounts", resource=PREFIX + "{id}")
 
     def connect(self, namespace: str | None = None) -> zkfence.Client:
         return zkfence.connect(self.hosts, namespace=namespace or self.namespace, session_timeout=_SESSION_TIMEOUT)
@@ -145,20 +143,25 @@ class Bank:
         before = len(self.errors)
         self.wait_for(lambda: any(isinstance(each, kind) for each in self.errors[before:]), f"a {kind.__name__}")
 
+    def wait_for_recovery(self) -> None:
+        """Wait until every worker has completed another transfer. Print the time, which `pytest -rP` shows."""
+        began = time.monotonic()
+        self.wait_for(lambda: self.workers.has_succeeded_since(began), "every worker recovers")
+        print(f"recovered in {time.monotonic() - began:.2f} s, after", Counter(type(e).__name__ for e in self.errors))
+
     def marked(self) -> set[str]:
         """Return the accounts that have a mark."""
-        with psycopg.connect(self.dsn) as connection:
-            return {name for (name,) in connection.execute("SELECT resource FROM zkfence.marks")}
+        return self.ledger.marked()
 
     def locked_out(self, namespace: str | None = None) -> set[str]:
         """Return the accounts that reject a new holder from that namespace. The store is not changed."""
         found = set()
-        with self.connect(namespace) as zk:
+        with self.connect(namespace) as zk, self.ledger.open() as store:
             for account in ACCOUNTS:
                 try:
                     with (
                         zkfence.FencedLock(zk, account, temporary=True) as grant,
-                        self.store.transaction(account, grant),
+                        store.transaction(account, grant),
                     ):
                         raise _Rollback
                 except WrongNamespace:
@@ -173,37 +176,66 @@ class Bank:
             stamp = grant.stamp(account) if len(self._saved) % 3 else grant.delegate()
             self._saved.append(_Saved(account, stamp, next(self._ticks), has_written))
 
-    def replay(self) -> Counter[str]:
+    @contextmanager
+    def stale_holders(self) -> Iterator[None]:
+        """Until the block ends, one saved stamp is rejected only by a floor, and another only by a mark."""
+        *others, by_floor, by_mark = ACCOUNTS
+        self.active = tuple(others)
+        self.wait_for_progress()
+        with self.connect() as zk:
+
+            def replace_holder(account: str) -> None:
+                with zkfence.FencedLock(zk, account, temporary=True) as grant:
+                    self.save(account, grant)
+                with self.ledger.open() as store:
+                    self._transfer(zk, store, account, others[0])
+
+            replace_holder(by_floor)
+            self.wait_for(lambda: self.marked().isdisjoint({by_floor, by_mark}), "their marks are retired")
+            with zkfence.FencedLock(zk, f"{PREFIX}oldest", temporary=True):  # the floor cannot pass it
+                replace_holder(by_mark)
+                yield
+        self.active = ACCOUNTS
+
+    def replay(self, ledger: Ledger | None = None) -> Counter[str]:
         """Assert that the stamps of all replaced holders are rejected. Return their number for each account."""
         with self._mutex:
             replaced = [each for each in self._saved if each.tick < self._written[each.account]]
-        for account, stamp, *_ in replaced:
-            try:
-                with self.store.transaction(account, stamp) as connection:
-                    connection.execute("UPDATE accounts SET balance = 0 WHERE id = %s", [_id(account)])
-            except (StaleToken, WrongNamespace):
-                continue
-            raise AssertionError(f"{account} accepted the stamp of a replaced holder: {stamp.to_json()}")
+        ledger = ledger or self.ledger
+        with ledger.open() as store:
+            for account, stamp, *_ in replaced:
+                try:
+                    ledger.overwrite(store, account, stamp)
+                except (StaleToken, WrongNamespace):
+                    continue
+                raise AssertionError(f"{account} accepted the stamp of a replaced holder: {stamp.to_json()}")
         assert {each.has_written for each in replaced} == {True, False}, "both kinds of stamps must be replayed"
         return Counter(each.account for each in replaced)
 
     def audit(self) -> None:
         """Stop the workers, and assert what every drill must preserve. The retirement must be running."""
         self.workers.stop()
-        with self.connect() as zk:
+        with self.connect() as zk, self.ledger.open() as store:
             for source, target in zip(ACCOUNTS[::2], ACCOUNTS[1::2], strict=True):
-                self._transfer(zk, self.store, source, target)  # raises if an account is locked out
+                self._transfer(zk, store, source, target)  # raises if an account is locked out
         assert self.replay().total() == len(self._saved)
         self.wait_for(lambda: not self.marked(), "all marks are retired")
         self.replay()  # now only the floors can reject them
         self.retirement.stop()
         self._raise_unexpected()
-        with psycopg.connect(self.dsn) as connection:
-            rows = connection.execute("SELECT id, balance FROM accounts").fetchall()
-        assert sum(balance for _, balance in rows) == _OPENING_BALANCE * len(ACCOUNTS)
-        assert {f"{PREFIX}{number}": balance for number, balance in rows} == self._balances
+        self._audit_ledger()
 
-    def _work(self, zk: zkfence.Client, store: PostgresReceiver) -> None:
+    def _audit_ledger(self) -> None:
+        balances, journal = self.ledger.balances(), self.ledger.journal()
+        assert sum(balances.values()) == OPENING_BALANCE * len(ACCOUNTS)
+        assert len(journal) == len(set(journal))
+        for account in ACCOUNTS:
+            assert balances[account] == OPENING_BALANCE + sum(each.changes.get(account, 0) for each in journal)
+            # Acknowledged transfers were committed, in order, and those that reported a failure were not.
+            committed = [each for each in journal if each.source == account and each not in self._unknown]
+            assert committed == [each for each in self._acknowledged if each.source == account]
+
+    def _work(self, zk: zkfence.Client, store: Any) -> None:
         job, active = next(self._jobs), self.active
         window = [active[(job // _JOBS_PER_STEP + offset) % len(active)] for offset in range(_WINDOW)]
         source, target = random.sample(window, 2)
@@ -212,34 +244,26 @@ class Bank:
                 self.save(source, grant)
         self._transfer(zk, store, source, target, save=job % _JOBS_PER_SAVE == 1)
 
-    def _transfer(
-        self, zk: zkfence.Client, store: PostgresReceiver, source: str, target: str, *, save: bool = False
-    ) -> None:
-        began, amount = next(self._ticks), random.randint(1, 100)
-        changes = {source: -amount, target: amount}
-        with zkfence.FencedLocks(zk, list(changes), temporary=True) as grants:
-            with store.transaction(grants) as connection:
-                # Read without row locks, so that only zkfence prevents a lost update.
-                balances = dict(connection.execute("SELECT id, balance FROM accounts").fetchall())
-                for account, change in changes.items():
-                    new = balances[_id(account)] + change
-                    connection.execute("UPDATE accounts SET balance = %s WHERE id = %s", [new, _id(account)])
+    def _transfer(self, zk: zkfence.Client, store: Any, source: str, target: str, *, save: bool = False) -> None:
+        transfer = Transfer(next(self._ticks), source, target, random.randint(1, 100))
+        with zkfence.FencedLocks(zk, [source, target], temporary=True) as grants:
+            try:
+                self.ledger.apply(store, grants, transfer)
+            except OutcomeUnknown:
+                self._unknown.add(transfer)
+                raise
             with self._mutex:
-                for account, change in changes.items():
-                    self._balances[account] += change
-                    self._written[account] = max(self._written[account], began)
+                self._acknowledged.append(transfer)
+                for account in grants:
+                    self._written[account] = max(self._written[account], transfer.began)
                     self.last_epoch = max(self.last_epoch, grants[account].token.epoch)
             if save:
                 self.save(source, grants[source], has_written=True)
 
-    def _retire(self, zk: zkfence.Client, store: PostgresReceiver) -> None:
-        self.retired += zkfence.retire_marks(zk, store, PREFIX).retired
+    def _retire(self, zk: zkfence.Client, store: Any) -> None:
+        self.retired += self.ledger.retire(zk, store)
 
     def _raise_unexpected(self) -> None:
         for error in self.errors:
             if not isinstance(error, self.expected_errors):
                 raise error
-
-
-def _id(account: str) -> int:
-    return int(account.removeprefix(PREFIX))

@@ -2,48 +2,73 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import subprocess
 import sysconfig
+from collections.abc import Mapping
 from pathlib import Path
 
 from tests.tools.pages import ROOT, blocks
 from tests.tools.waiting import TIMEOUT
+from zkfence_receivers.testing._postgres import find_postgres
 
 from .bank import Bank
 
+# A command continues on indented lines, and a here-document until END.
+_COMMAND = re.compile(r"^\S.*<<'END'\n(?:.*\n)*?END$|^\S.*(?:\n +.*)*", re.MULTILINE)
 
-def commands(page: str, heading: str) -> list[str]:
-    """Return the ``zkfence`` commands in the code blocks of a section, including its subsections, in order."""
+
+def code(page: str, heading: str, language: str) -> str:
+    """Return the code blocks of a section, including its subsections, in order."""
     path = ROOT / "docs" / page
     text = path.read_text(encoding="utf-8")
-    section = re.search(rf"^## {re.escape(heading)}\n.*?(?=^## |\Z)", text, re.DOTALL | re.MULTILINE)
+    section = re.search(rf"^(#+) {re.escape(heading)}\n.*?(?=^(?!\1#)##+ |\Z)", text, re.DOTALL | re.MULTILINE)
     assert section, f"{page} has no section {heading!r}"
     first, last = (text.count("\n", 0, position) for position in section.span())
-    code = "".join(block.code for block in blocks(path) if first < block.line <= last and block.language == "sh")
-    return [line for line in code.replace("\\\n", "").splitlines() if line.startswith("zkfence ")]
+    return "".join(block.code for block in blocks(path) if first < block.line <= last and block.language == language)
+
+
+def commands(page: str, heading: str) -> list[str]:
+    """Return the shell commands of a section."""
+    return _COMMAND.findall(code(page, heading, "sh"))
+
+
+class Operator:
+    """Runs commands in the working directory. ``addresses`` maps the page's examples to the drill's servers."""
+
+    def __init__(self, addresses: Mapping[str, str]) -> None:
+        self._addresses = addresses
+
+    def filled_in(self, text: str) -> str:
+        text = re.sub("|".join(map(re.escape, self._addresses)), lambda found: self._addresses[found[0]], text)
+        assert not re.search(r"\.example|zk1:", text), f"an example address was not replaced: {text}"
+        return text
+
+    def run(self, command: str, *, status: int = 0) -> str:
+        """Run a command, confirm its prompt, check its exit status and return all its output."""
+        # pg_dump must be at least as new as the server.
+        path = [sysconfig.get_path("scripts"), str(Path(find_postgres()).resolve().parent), os.environ["PATH"]]
+        done = subprocess.run(
+            ["bash", "-e", "-o", "pipefail", "-c", self.filled_in(command)],
+            env=os.environ | {"PATH": os.pathsep.join(path)},
+            input="y\n",
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=TIMEOUT,
+            check=False,
+        )
+        assert done.returncode == status, f"{command}\n{done.stdout}"
+        return done.stdout.strip()
 
 
 def run(bank: Bank, command: str, *, status: int = 0, **options: str) -> str:
-    """Run a command with the bank's addresses, confirm its prompt, check its exit status and return all its output.
-
-    ``options`` replace the example values of flags, such as ``--id``.
-    """
-    addresses = {"zk1:2181,zk2:2181,zk3:2181": bank.hosts, "host=db.example dbname=shop": bank.dsn}
-    program, *words = (addresses.get(word, word) for word in shlex.split(command, comments=True))
-    assert bank.hosts in words, f"the example's hosts were not replaced: {command}"
-    assert not any(".example" in word for word in words), f"the example's store was not replaced: {command}"
+    """Run a ``zkfence`` command with the bank's addresses. ``options`` replace the example values of flags."""
+    words = shlex.split(command, comments=True)
+    assert "--zk" in words, f"the command would use the default hosts: {command}"
     for flag, value in options.items():
         words[words.index(f"--{flag}") + 1] = value
-    done = subprocess.run(
-        [Path(sysconfig.get_path("scripts"), program), *words],
-        input="y\n",
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-    )
-    assert done.returncode == status, f"{command}\n{done.stdout}"
-    return done.stdout
+    operator = Operator({"zk1:2181,zk2:2181,zk3:2181": bank.hosts, "host=db.example dbname=shop": bank.ledger.url})
+    return operator.run(shlex.join(words), status=status)

@@ -17,7 +17,9 @@ _WARN_DAYS: Final = 180
 _WARN_SHARE: Final = 0.9  # regardless of the estimate, which can miss load that comes in bursts
 _SAMPLE_SHARE: Final = 0.01  # below this, the end is too distant to slow a probe down, or to extrapolate a burst
 _MIN_AGE: Final = 3600  # seconds; the average of a younger namespace reflects only its deployment
-_ADVICE: Final = 'Follow "Replacing a namespace" in `zkfence docs repair`. Give per-entity locks a separate namespace'
+_ADVICE: Final = (
+    'Follow "Replacing a namespace" in `zkfence docs maintenance`. Give per-entity locks a separate namespace'
+)
 
 
 def check_epochs(session: Session, layout: Layout, issued: int, seconds: float) -> Finding:

@@ -1,0 +1,105 @@
+"""Drills of docs/maintenance.md: "Freeze and thaw", "Data-only move" and "Move by logical replication"."""
+
+from __future__ import annotations
+
+import psycopg
+import pymysql
+import pytest
+
+from tests.tools.mysql_replica import ReplicatedMySQL
+from zkfence_receivers import UnsafeStore
+from zkfence_receivers.testing import LocalPostgres
+
+from .tools.bank import UNAVAILABLE
+from .tools.procedures import commands
+from .tools.sites import MySQLSite, PostgresSite
+
+
+@pytest.fixture
+def postgres_site(cleanup):
+    """The old database has the accounts. The new one has only what the migrations create."""
+    old, new = LocalPostgres(config={"wal_level": "logical"}), LocalPostgres()
+    new._password = old.password
+    for server in (old, new):
+        with cleanup.enter_context(server).connect(autocommit=True) as connection:
+            connection.execute("CREATE DATABASE shop")
+    site = PostgresSite(cleanup, old, new)
+    site.old.create()
+    site.new.create_table()
+    site.new.migrate()
+    site.new.protect()
+    return site
+
+
+@pytest.fixture
+def mysql_site(cleanup):
+    old = cleanup.enter_context(ReplicatedMySQL())
+    new = cleanup.enter_context(ReplicatedMySQL(like=old))
+    for server in (old, new):
+        MySQLSite.create_database(server)
+    site = MySQLSite(cleanup, old, new)
+    site.old.create()
+    site.new.create_table()
+    site.new.migrate()
+    return site
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "driver"),
+    [("postgres", "PostgreSQL", psycopg), ("mysql", "MariaDB and MySQL", pymysql)],
+    ids=["postgres", "mysql"],
+)
+def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name, driver):
+    freeze, thaw = commands("maintenance.md", f"Freezing {name}")
+    check_both, copy, check_new = commands("maintenance.md", f"Moving {name} data")
+    site = request.getfixturevalue(f"{kind}_site")
+    run = site.operator.run
+    bank = open_bank(site.db)
+    bank.start()
+
+    with bank.stale_holders():
+        run(check_both)
+        bank.expected_errors = (*UNAVAILABLE, driver.OperationalError)
+        run(freeze)
+        bank.wait_for_error(UnsafeStore)
+        assert "read-only" in run(check_both, status=1)
+        run(thaw)  # the first attempt is abandoned
+        bank.wait_for_recovery()
+
+        run(freeze)
+        run(copy)
+        run(check_new)
+        bank.replay(site.new)  # before a retirement can raise the floor again
+        site.move_address()
+        bank.wait_for_recovery()
+
+    bank.audit()
+
+
+def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
+    freeze, _ = commands("maintenance.md", "Freezing PostgreSQL")
+    check_both, *_ = commands("maintenance.md", "Moving PostgreSQL data")
+    publish, subscribe, uncopied, position, is_confirmed, *finish = commands(
+        "maintenance.md", "Move by logical replication"
+    )
+    site, run = postgres_site, postgres_site.operator.run
+    bank = open_bank(site.db)
+    bank.start()
+
+    with bank.stale_holders():
+        run(check_both)
+        run(publish)
+        run(subscribe)
+        bank.wait_for(lambda: run(uncopied) == "0", "every table is copied")
+        bank.wait_for_transfers()
+        bank.expected_errors = (*UNAVAILABLE, psycopg.OperationalError)
+        run(freeze)
+        is_confirmed = is_confirmed.replace("0/4711", run(position))
+        bank.wait_for(lambda: run(is_confirmed) == "t", "the subscriber has everything")
+        for command in finish:
+            run(command)
+        bank.replay(site.new)  # before a retirement can raise the floor again
+        site.move_address()
+        bank.wait_for_recovery()
+
+    bank.audit()
