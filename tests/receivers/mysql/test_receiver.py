@@ -92,7 +92,7 @@ def test_documented_privileges_are_required_and_sufficient(bench: Bench) -> None
 
 
 def test_missing_tables_error_suggests_migrate(bench: Bench) -> None:
-    bench.sql("DROP TABLE zkfence_resources")
+    bench.sql("DROP TABLE zkfence_resources, zkfence_resets, zkfence_outbox")
     store = bench.open()
     with pytest.raises(StoreFailed, match="migrate"):
         store.claim("r", Grant(7))

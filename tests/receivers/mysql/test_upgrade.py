@@ -62,6 +62,12 @@ def test_check_warns_until_upgrade_and_old_release_does_not_downgrade(bench, sto
     assert (result.status, "outdated" in result.stdout + result.stderr) == (0, False)
 
 
+def test_every_changed_definition_has_a_version(old_script):
+    old = {each.split()[5]: each for each in old_script if each.startswith(("CREATE PROCEDURE", "CREATE TRIGGER"))}
+    for statement in MySQLReceiver.migration(routines=True).split("$$\n")[1:-1]:
+        assert old.get(statement.split()[5], statement) == statement or "zkfence_v" in statement
+
+
 def test_routine_of_later_release_is_kept(bench, store):
     bench.sql("ALTER PROCEDURE zkfence_fence COMMENT 'zkfence_v10'")
     store.migrate(routines=True)
