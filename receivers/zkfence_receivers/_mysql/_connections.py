@@ -264,8 +264,7 @@ class MySQLSession:
                 f"ALTER TABLE {TABLE} ENGINE = InnoDB",
             )
         self._configure()
-        quoted = text_of(database).replace("`", "``").replace("%", "%%")
-        self._settings.database = f"`{quoted}`"
+        self._settings.use(text_of(database))
 
     def _configure(self) -> None:
         values = {**self._settings.for_session(for_users=self.for_users), "autocommit": int(not self.for_users)}

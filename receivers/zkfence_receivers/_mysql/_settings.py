@@ -36,6 +36,7 @@ class MySQLSettings:
     variables: dict[str, str] = field(default_factory=dict)
     database: str = ""
     server: str = ""
+    names: tuple[str, ...] = ()  # the values of {0}, {1} and {2} in the statements of `_tables`
 
     @classmethod
     def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> MySQLSettings:
@@ -98,10 +99,10 @@ class MySQLSettings:
         """
         return "idle_transaction_timeout" in self.variables and not self.is_galera
 
-    @property
-    def names(self) -> tuple[str, ...]:
-        """The values of ``{0}``, ``{1}`` and ``{2}`` in the statements of `_tables`."""
-        return self.database, self.columns, self.condition
+    def use(self, database: str) -> None:
+        """Render statements for ``database``, and for the server that `variables` describes."""
+        quoted = "`" + database.replace("`", "``").replace("%", "%%") + "`"
+        self.names, self.database = (quoted, self.columns, self.condition), quoted
 
     def render(self, statement: str, *values: bytes | str | int) -> str:
         """Fill in a statement of `_tables`, faster than a driver does. Strings are inserted as SQL, without quoting."""
