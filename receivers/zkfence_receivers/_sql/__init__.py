@@ -6,5 +6,6 @@
 - ``_connection_limit``: queues requests for a connection.
 - ``_protection``: templates and error codes for protected tables.
 - ``_url_drivers``: translates SQLAlchemy's URL schemes.
+- ``_alembic``: hides the receivers' tables from Alembic's autogenerate.
 - ``_orm``: SQLAlchemy and Django integration.
 """
