@@ -90,7 +90,10 @@ def test_transfers_continue_through_migration(request, cleanup, open_bank, zooke
     moved = output.read_text().count(".")
     assert ledger.sql("SELECT balance FROM savings ORDER BY id") == [(moved,), (-moved,)]
     if not has_routines:  # step 4: new features, once every writer is upgraded
+        if is_mysql:  # DDL deadlocks with a block that reads the table and then writes to it
+            bank.expected_errors = (pymysql.OperationalError,)
         ledger.protect()
         bank.retirement.start()
     bank.wait_for_progress()
     bank.audit()
+    assert {error.args[0] for error in bank.errors} <= ({1305, 1370} if has_routines else {1213})
