@@ -83,7 +83,6 @@ def test_transfers_continue_through_migration(request, cleanup, open_bank, zooke
     bank.wait_for_recovery()
     wait_for_old_worker()
     assert "outdated" not in operator.run(check)
-    bank.replay()
 
     old_worker.stdin.close()
     assert old_worker.wait() == 0

@@ -178,16 +178,17 @@ class Bank:
 
     @contextmanager
     def stale_holders(self) -> Iterator[None]:
-        """Until the block ends, one saved stamp is rejected only by a floor, and another only by a mark."""
+        """Until the block ends, some saved stamps are rejected only by a floor, and others only by a mark."""
         *others, by_floor, by_mark = ACCOUNTS
         self.active = tuple(others)
         self.wait_for_progress()
         with self.connect() as zk:
 
             def replace_holder(account: str) -> None:
-                with zkfence.FencedLock(zk, account, temporary=True) as grant:
-                    self.save(account, grant)
                 with self.ledger.open() as store:
+                    self._transfer(zk, store, account, others[0], save=True)
+                    with zkfence.FencedLock(zk, account, temporary=True) as grant:
+                        self.save(account, grant)
                     self._transfer(zk, store, account, others[0])
 
             replace_holder(by_floor)
