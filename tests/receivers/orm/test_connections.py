@@ -204,15 +204,16 @@ def test_connection_to_other_database_is_rejected(db, open_orm):
 
 @only(Django, on=Postgres)
 def test_migration_runs_inside_django_transaction(db, orm):
-    db.sql("DROP TABLE marks")
+    db.sql("DROP TABLE resets")
     step = migrations.RunSQL(PostgresReceiver.migration(schema=db.schema))
     with pytest.raises(LookupError), orm.session.schema_editor() as editor:
         orm.add(2)
         step.database_forwards("orm", editor, None, None)
         raise LookupError
-    assert (db.things, db.sql("SELECT to_regclass('marks')")) == ({1: 0}, [(None,)])
+    assert (db.things, db.sql("SELECT to_regclass('resets')")) == ({1: 0}, [(None,)])
     with orm.session.schema_editor() as editor:
         step.database_forwards("orm", editor, None, None)
+    assert db.sql("SELECT count(*) FROM resets") == [(0,)]
     orm.claim().write(b"data")
 
 
