@@ -121,6 +121,7 @@ def test_repair_is_not_starved_by_concurrent_lock_creation(zk, other_zk, zkfence
 
     before_batch.append(open_locks)
     done = repair(zk, Token.of(2, 0), namespace=zkfence_namespace)
+    before_batch.clear()
     assert done.epoch == issued[-1] == json.loads(zk.get(zkfence_namespace)[0])["floor"]
     assert use(zk, zkfence_namespace, "first").epoch == issued[-1] + 1
 
