@@ -225,8 +225,8 @@ def test_command_in_error_covers_grants_that_never_claimed(shop, zkfence_ensembl
 
 def test_interim_marks_are_kept_until_adoption(shop, rebuilt, caplog):
     lost, _ = rebuilt
-    for _ in range(2):
-        done = shop.retire()
+    for prefix in ("order-", "order-", "", "order-1"):
+        done = shop.retire(prefix)
         assert (done.retired, lost.lock.partition("/")[0] in done.warning) == (0, True)
     assert done.warning in caplog.text
     _repair.repair(shop.zk, Token.of(2**32 - 2, 0), namespace=shop.namespace, force=True)
@@ -239,6 +239,29 @@ def test_independent_namespaces_can_share_store_and_prefix(shop, rebuilt):
     assert shop.retire(force=True).retired == 1
     shop.finish("order-3")
     assert shop.retire().retired == 1
+
+
+def test_marks_of_twice_lost_ensemble_are_retired_by_adopting_both_ids(shop, rebuilt):
+    lost, interim = rebuilt
+    shop.zk.delete(shop.namespace, recursive=True)
+    adopt(shop, interim)
+    adopt(shop, lost)
+    assert shop.retire().retired == 1
+    assert_rejected(shop, lost, interim)
+    shop.finish("order-1")
+
+
+def test_closing_with_empty_prefix_covers_all_floors(shop):
+    closed = shop.finish("order-1")
+    shop.retire()
+    _repair.repair(shop.zk, Token.of(2**32 - 2, 0), namespace=shop.namespace, force=True)
+    shop.retire("", close=True)
+    shop.namespace += "-2"
+    shop.finish("order-1")
+    assert shop.retire().retired == 1
+    adopt(shop, closed)
+    with pytest.raises(TokenRegressed, match="was closed"):
+        shop.finish("order-1")
 
 
 def test_mistaken_adoption_can_be_undone_after_retirement(shop):

@@ -14,6 +14,7 @@ from kazoo.client import KazooClient
 
 from zkfence_receivers import Receiver
 from zkfence_receivers.words import MAX_TOKEN, InvalidName, Token, check_name
+from zkfence_receivers.words._admit import floor_of
 
 from .._config._settings import namespace_of
 from .._core._floor import Floor, find_floor
@@ -115,7 +116,7 @@ def retire(
     name = name_of(found.lock) if found.lock else None
     is_in_use = found.counter is not None and found.counter.numChildren > 0
     age = None if found.counter is None else max(0.0, round(time.time() - found.counter.ctime / 1000, 1))
-    warning = None if force or own in stored else _find_predecessor(stored, floors, prefix)
+    warning = None if force or own in stored else _find_predecessor(stored, found.by_id(), prefix)
     if warning is not None and close:
         raise RepairRefused(warning)
     retired = 0
@@ -126,11 +127,11 @@ def retire(
                 if dry_run
                 else store._raise_floor(each, floor, all_upgraded=all_upgraded)
             )
-        if close and not dry_run:
-            audit("namespace %s, id %s, was closed for the prefix %r", layout.namespace, found.identity.id, prefix)
         for each in retirable:
             for count in [store._count_retirable(each, floors[each])] if dry_run else store._retire(each):
                 on_marks(retired := retired + count)
+        if close and not dry_run:
+            audit("namespace %s, id %s, was closed for the prefix %r", layout.namespace, found.identity.id, prefix)
         if name is not None and age is not None and age >= _STALL_AGE:
             advice = advice_for(client, layout.namespace, name, is_in_use=is_in_use)
             warning = f"retirement is stalled: lock {name!r} was opened {age / 60:,.0f} minutes ago and {advice}"
@@ -166,16 +167,18 @@ def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Flo
         )
 
 
-def _find_predecessor(stored: Mapping[str, Token], own: Container[str], prefix: str) -> str | None:
+def _find_predecessor(stored: Mapping[str, Token], own_ids: Container[str], prefix: str) -> str | None:
     """Return a warning if the store's floors show that an unclosed namespace uses the same lock names.
 
     After a lost ensemble, only the new marks reject the old stamps, so they must stay until the adoption.
     """
-    for other, floor in stored.items():
+    for other in stored:
         other_id, _, names = other.partition("/")
-        if names == prefix and other not in own and floor < MAX_TOKEN:
+        narrower = max(names, prefix, key=len)
+        overlaps = narrower.startswith(names) and narrower.startswith(prefix)
+        if overlaps and other_id not in own_ids and floor_of(stored, f"{other_id}/{narrower}") != MAX_TOKEN:
             return (
-                f"no mark was retired, because namespace id {other_id} has used this prefix in this store, and its "
+                f"no mark was retired, because namespace id {other_id} has used these lock names here, and its "
                 "stale holders could then write. If ZooKeeper was rebuilt or the namespace replaced, follow `zkfence "
                 "docs repair`. If the two namespaces guard different resources, pass --force (force=True) once"
             )

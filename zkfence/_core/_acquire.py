@@ -137,6 +137,7 @@ class Acquisition:
         reads = (Get(counter), Get(attempt.lock_path)) if attempt.temporary else (Get(counter),)
         tries = 0
         while True:
+            yield from pace(tries := tries + 1)
             yield WaitConnected()  # a create that was never sent needs no recovery
             attempt.creating(epoch)
             outcome, snapshot, *lock = (yield from send(create, *reads)).results
@@ -146,8 +147,6 @@ class Acquisition:
             if isinstance(outcome, NodeExists):
                 outcome, snapshot = (yield from self._after_node_exists(epoch, counter)), None
                 if not outcome:
-                    yield Backoff(tries)
-                    tries += 1
                     continue
             elif isinstance(outcome, Throttled):
                 attempt.clear_node()

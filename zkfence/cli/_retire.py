@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from zkfence_receivers.words import InvalidName
+from zkfence_receivers.words import MAX_TOKEN, InvalidName
 
 from .._admin import _retire
 from .._config._settings import Config
@@ -74,7 +74,8 @@ def retire(
             )
     output = Output(as_json)
     output.print_json(asdict(done) | {"floor": str(done.floor), "dry_run": dry_run})
-    output.echo(f"floor    {done.floor.dotted} for locks that start with {lock_prefix!r}, in {where}")
+    floor = "closed, permanently," if done.floor == MAX_TOKEN else done.floor.dotted
+    output.echo(f"floor    {floor} for locks that start with {lock_prefix!r}, in {where}")
     output.echo(f"marks    {done.retired:,} {'can be retired' if dry_run else 'retired'}")
     if done.warning is not None:
         output.echo(f"WARNING  {done.warning}")

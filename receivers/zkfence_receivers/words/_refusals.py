@@ -7,7 +7,7 @@ import shlex
 from ._errors import ReceiverError, ZkfenceError, note_rejection
 from ._mark import Mark
 from ._stamp import Mode, Stamp, is_numbered
-from ._token import Token
+from ._token import MAX_TOKEN, Token
 
 
 class TurnHeld(ZkfenceError):
@@ -104,10 +104,15 @@ class TokenRegressed(Refused):
         above = floor if mark is None else mark.token
         assert above is not None
         raising = f"zkfence epoch raise --above {above.dotted}{where and ' '}{where}"
-        self.command = "" if _is_etcd_lock(stamp.lock) else raising
+        self.command = "" if _is_etcd_lock(stamp.lock) or floor == MAX_TOKEN else raising
         super().__init__(resource, stamp, mark)
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
+        if self.floor == MAX_TOKEN:
+            return (
+                f"{resource!r}: the namespace id of lock {stamp.lock!r} was closed in this store. Use the namespace "
+                "that replaced it. If you adopted the closed id by mistake, adopt the previous one with --force"
+            )
         if mark is None:
             return (
                 f"{resource!r}: token {stamp.token.dotted} is below the floor that replaced the store's retired marks, "
@@ -204,8 +209,8 @@ class WrongNamespace(WrongLock):
             f"{resource!r} is guarded by lock {mark.lock!r}, but {stamp.lock!r} belongs to another ZooKeeper "
             "namespace (the id before the slash), so their tokens cannot be compared. Check for a wrong ensemble or "
             f"namespace. {rebuilt if self.command else ''}If you have already adopted an id or replaced a namespace, "
-            "`zkfence receiver retire` frees the resources without data (`zkfence docs repair`). To migrate the "
-            "others, move the data to a new directory or prefix and adopt() it there"
+            "do not adopt again: `zkfence receiver retire` frees the resources without data (`zkfence docs repair`). "
+            "To migrate the others, move the data to a new directory or prefix and adopt() it there"
         )
 
 
