@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from zkfence._core import _operations as core
 from zkfence._core._floor import find_floor
-from zkfence._core._layout import EPOCHS, dump, load_identity, parse_node_name
+from zkfence._core._layout import EPOCHS, contender_name, dump, load_identity, parse_node_name, sequence_of
 from zkfence._core._repair import list_lock_nodes, raise_floor
 from zkfence._core._tidy import remove_idle
 from zkfence._errors import EpochExhausted, NamespaceDamaged, RepairRefused
@@ -114,7 +114,20 @@ class Faults:
     def delete_namespace(self, task: Task) -> None:
         self._delete([path for path in self._world.leader.tree if path == LAYOUT.namespace])
 
-    def replace_namespace(self, task: Task) -> None:
+    def replace_holder(self, task: Task) -> None:
+        """Like `replace_namespace`, but another session holds the lock, and also waits at the old holder's path."""
+        leader = self._world.leader
+        contenders = [path for path in leader.tree if parse_node_name(path.rpartition("/")[2])]
+        if contenders and sequence_of(contenders[0]) > 0:
+            self.replace_namespace(task, contenders[0])
+            counter, _, name = contenders[0].rpartition("/")
+            draft, first = leader.draft(), contender_name("x-", 0)
+            draft.tree[f"{counter}/{first}"] = draft.tree[contenders[0]]
+            draft.tree[counter] = draft.tree[counter]._replace(children=(first, name), sequence=sequence_of(name) + 1)
+            leader.commit(draft)
+            self._world.follow()
+
+    def replace_namespace(self, task: Task, owned: str = "") -> None:
         """Recreate the namespace with the same sequence numbers. Another session briefly owns the newest path."""
         world, leader = self._world, self._world.leader
         before = leader.tree
@@ -125,7 +138,8 @@ class Faults:
         draft, zxid, owner = leader.draft(), leader.zxid + 1, world.new_session()
         kept = {path: entry for path, entry in before.items() if not entry.ephemeralOwner}
         kept[LAYOUT.namespace] = kept[LAYOUT.namespace]._replace(data=dump(id=world.fresh_id()))
-        kept[contenders[-1]] = before[contenders[-1]]._replace(data=dump(guid="other"), ephemeralOwner=owner)
+        owned = owned or contenders[-1]
+        kept[owned] = before[owned]._replace(data=dump(guid="other"), ephemeralOwner=owner)
         for path, entry in kept.items():
             children = tuple(name for name in entry.children if f"{path.rstrip('/')}/{name}" in kept)
             draft.tree[path] = entry._replace(czxid=zxid, pzxid=zxid, children=children, is_container=False)

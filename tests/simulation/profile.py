@@ -89,6 +89,8 @@ def draw(random: Random, seed: int) -> Profile:
     if seed % 6 == 5:
         theme = random.choice((_floors, _retired, _rebuilt))
         profile = replace(_random_profile(random), retires=True, **theme(random))
+    elif seed % 101 == 100:
+        profile = replace(_random_profile(random), **_late_release(random))
     else:
         profile = _themed(random)
     if seed % 7 == 6:
@@ -345,6 +347,20 @@ def _reused(random: Random) -> dict[str, Any]:
         "faults": _faults(
             random, ("delete_namespace", "replace_namespace"), [random.choice(("create", "delete", "grant"))], 6, 10
         ),
+    }
+
+
+def _late_release(random: Random) -> dict[str, Any]:
+    """Return a theme in which a release writes its watermark to a namespace that was recreated meanwhile."""
+    return {
+        **_reused(random),
+        "workers": 2,
+        "crowd": 1,
+        "long_hold_rate": 0.0,
+        "downgrades": 0.0,
+        "pause_rate": 0.0,
+        "links": [(3.0, 0.0)] * 2,
+        "faults": [Fault("replace_holder", "grant", random.randint(2, 3), 1)],
     }
 
 
