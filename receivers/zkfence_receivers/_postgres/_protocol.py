@@ -13,8 +13,8 @@ from ..words import CLAIMS, Action, Mark, ReceiverError, StoreFailed, Token, Uns
 from ..words._admit import floor_of
 from ..words._stamp import is_numbered
 from ._errors import read_only, translate
-from ._row_lock import lock
-from ._schema import Tables, from_ascii, mark_of
+from ._row_lock import READ_FLOORS, floors_in, lock
+from ._schema import Tables, mark_of
 from ._sessions import ON_PRIMARY
 from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, PostgresSettings
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
@@ -24,7 +24,6 @@ MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less
 _HAS_FLOORS: Final = """
     SELECT FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname = 'check_floor'"""
-_FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
 # Wraps a query, and fails on a standby, which cannot assign a transaction id.
 _VERIFIED: Final = b"SELECT r.*, CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id() END FROM (%b) AS r"
 # A proxy takes the first query for a read. Pgpool-II chooses the server for reads at random, once for each session.
@@ -79,8 +78,7 @@ class PostgresProtocol:
         """Return the floors by prefix. A schema created by an older version has no floors table."""
         if not (yield from self.query("", self.tables.statement(_HAS_FLOORS))):
             return {}
-        rows = yield from self.query("", self.tables.statement(_FLOORS))
-        return {from_ascii((prefix or b"").decode()): Token(int(token or 0)) for prefix, token in rows}
+        return floors_in((yield from self.query("", self.tables.statement(READ_FLOORS))))
 
     def size(self, resource: str) -> Steps[int | None]:
         rows = yield from self.query(resource, self.tables.size(resource))

@@ -12,10 +12,11 @@ from psycopg import Error, errors
 from .._receiver import Request
 from .._sql._lost_responses import BlockRequest, ConnectionLost
 from .._sql._orm import OWN_LEVEL
-from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed
+from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token
+from ..words._admit import floor_of
 from ._errors import busy
 from ._floors import floor_in
-from ._schema import Tables, mark_of
+from ._schema import Tables, from_ascii, mark_of
 from ._settings import RESTORE_TIMEOUT_STATEMENT, PostgresSettings
 from ._steps import Reconnect, Restart, Row, Send, Statement, Steps
 
@@ -24,6 +25,7 @@ ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
 Progress: TypeAlias = tuple[bytes, bytes | None]  # the PID of a COPY, and the bytes that it has processed
 
+READ_FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
 _LOCK_ATTEMPTS: Final = 20
 _COPIES: Final = Statement(b"SELECT pid, bytes_processed FROM pg_stat_progress_copy")  # PostgreSQL 14 and later
 
@@ -114,12 +116,18 @@ def lock(
 
 
 def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
-    """Raise if a grant is known to be lost, or if a committed mark, which can be read without a lock, rejects it."""
+    """Raise if a grant is known to be lost, or if a committed mark or floor, which needs no lock, rejects it."""
+    floors = floors_in((yield from _rows_if_possible(tables.statement(READ_FLOORS))))
     for claim in claims:
         [found] = yield Send((tables.mark(claim.resource),), autocommit=True)
-        claim.judge(mark_of(claim.resource, found.rows[0]) if found.rows else None, data_present=False)
+        mark = mark_of(claim.resource, found.rows[0]) if found.rows else None
+        claim.judge(mark, data_present=False, floor=floor_of(floors, claim.stamp.lock))
         if isinstance(claim, BlockRequest):
             claim.check()
+
+
+def floors_in(rows: list[Row]) -> dict[str, Token]:
+    return {from_ascii((prefix or b"").decode()): Token(int(token or 0)) for prefix, token in rows}
 
 
 def _copies() -> Steps[set[Progress]]:

@@ -7,7 +7,7 @@ import pytest
 import sqlalchemy
 
 from tests.tools.waiting import eventually
-from zkfence_receivers import StaleToken, StoreBusy
+from zkfence_receivers import StaleToken, StoreBusy, Token
 
 from .tools.bench import Grant
 
@@ -35,6 +35,18 @@ def test_stale_claim_does_not_terminate_stalled_holder(bench, kind):
     }
     with copying(bench), pytest.raises(StaleToken):
         attempts[kind]()
+
+
+def test_claim_below_floor_does_not_terminate_holder_of_uncommitted_mark(bench):
+    stale, holder = bench.open(lock_timeout=0.2, idle_timeout=0.01), bench.open(lock_timeout=100, idle_timeout=90)
+    holder._raise_floor(Grant(7).stamps("r").take().lock, Token(7), all_upgraded=True)
+    bench.sql("CREATE TABLE {}.lines (line text)")
+    with (
+        holder.transaction("r", Grant(7)) as connection,
+        connection.cursor().copy(bench.qualify("COPY {}.lines FROM STDIN")),
+        pytest.raises(StaleToken),
+    ):
+        stale.claim("r", Grant(6))
 
 
 def test_grant_lost_while_waiting_does_not_terminate_holder(bench):
