@@ -9,6 +9,7 @@ from pathlib import Path
 import psycopg
 import pymysql
 import pytest
+import redis
 
 from tests.tools.mysql_replica import ReplicatedMySQL
 from tests.tools.postgres_standby import PostgresStandby, restart_as_standby
@@ -101,6 +102,9 @@ def test_transfers_follow_sentinel_switchover(cleanup, open_bank):
             "mymaster": servers.name,
         }
     ).run
+    with redis.Redis(old.host, servers.port) as sentinel:  # on a busy machine, the steps outlast the short defaults
+        for option in ("down-after-milliseconds", "failover-timeout"):
+            sentinel.execute_command("SENTINEL", "SET", servers.name, option, 60_000)
     # Workers do not wait for the replica, so only the procedure prevents a loss.
     ledger = RedisLedger(f"redis://{old.host}:{servers.port}/0?sentinel={servers.name}", old.client)
     ledger.create()

@@ -6,6 +6,7 @@ It prints "ready", and then a dot for each acknowledged transfer. On MySQL, 0.3.
 import contextlib
 import select
 import sys
+import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -25,6 +26,7 @@ is_mysql, can_protect = url.startswith("mysql:"), release != "0.2.0"
 def through_receiver(grant):
     with store.claim("savings", grant).transaction() as connection, connection.cursor() as cursor:
         cursor.execute(MOVE)
+        time.sleep(0.1)  # the job's work, during which a migration is likely to start
         Outbox(store).add(connection, "savings", b"moved")
 
 
