@@ -5,6 +5,7 @@
 - ``_connections``: pooling and forks; rejects writes after the user's SQL has ended the transaction.
 - ``_url``: parses connection URLs.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
+- ``_block_connection``: the connection object of one block.
 - ``_commit_watch``: detects statements in a block that may have committed the transaction.
 - ``_begin_block``: admits a block and locks its marks.
 - ``_orm_connection``: runs a block on a SQLAlchemy or Django connection.
