@@ -53,6 +53,9 @@ class BlockConnection:
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._driver, name, value)
 
+    def __delattr__(self, name: str) -> None:
+        delattr(self._driver, name)
+
     def _call(self, name: str, method: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
         with self._calling:
             if not self._ended:

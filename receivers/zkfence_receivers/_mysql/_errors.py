@@ -21,7 +21,8 @@ _LOCK_TIMEOUTS: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # lock and statement ti
 _DISCONNECTED: Final = (1053, 1927, 3169, 4031, 2006, 2013, 2055)
 _READ_ONLY: Final = (1290, 1836, READ_ONLY_TRANSACTION)
 _NO_TABLES: Final = (1046, 1049, 1054, 1146)
-_ACCESS_DENIED: Final = (1044, 1045, 1142, 1143, 1227, 1698)
+_ACCESS_DENIED: Final = (1044, 1045, 1142, 1143, 1227, 1370, 1449, 1698)
+DEFINER: Final = "The definer of the triggers and routines must exist and keep its privileges; see zkfence docs mysql"
 
 
 def code_of(error: Exception) -> int:
@@ -88,12 +89,12 @@ def translate(resource: str, error: pymysql.Error | ConnectionLost | Unreachable
         return StoreFailed(
             resource,
             f"{resource!r}: the receiver's tables do not exist. Call receiver.migrate(), or run the SQL from "
-            f"MySQLReceiver.migration() ({text})",
+            f"MySQLReceiver.migration(), unless a load or restore has failed ({text})",
         )
     if code in _ACCESS_DENIED:
         return StoreFailed(
             resource,
             f"{resource!r}: permission denied. The user needs SELECT, INSERT and UPDATE on zkfence_resources, and for "
-            f"an outbox on zkfence_outbox ({text})",
+            f"an outbox on zkfence_outbox. {DEFINER} ({text})",
         )
     return StoreFailed(resource, f"{resource!r}: the database rejected the request, and nothing was changed ({text})")

@@ -18,7 +18,7 @@ from ..words import StoreFailed
 from ._connections import MySQLSession, MySQLSessionPool
 from ._errors import code_of
 from ._maintenance import escaped
-from ._routines import UNSUITABLE_TABLE
+from ._routines import CALL_GUARD, UNSUITABLE_TABLE
 from ._settings import text_of
 
 # The old row is checked before the change. The new row is checked after the change, because AUTO_INCREMENT, generated
@@ -144,7 +144,7 @@ def _check_table(table: str, existing: Collection[str], column: str) -> str:
 def _check_statements(table: str, existing: Collection[str], columns: Iterable[str]) -> list[str]:
     """Return the checks to run first, because a trigger with an unusable procedure would make every write fail."""
     checks = [_check_table(table, existing, column) for column in [*map(_literal, columns)] or ["''"]]
-    return ["CALL zkfence_guard(NULL, NULL, FALSE, NULL, FALSE, NULL)", *checks]
+    return [CALL_GUARD, *checks]
 
 
 def _resource_of(template: Template, row: str) -> str:

@@ -105,7 +105,7 @@ class MySQLReceiver(Receiver):
 
         ``routines=True`` is an administrator's step: it needs CREATE ROUTINE and the privileges of `protect`, and the
         routines run with that user's privileges. It also upgrades older routines, while workers run, and keeps their
-        grants; see ``zkfence docs mysql``. Raises `StoreFailed` if it finds that the marks or floors were dropped.
+        grants; see ``zkfence docs mysql``. Raises `StoreFailed` if it finds lost marks, floors or definers.
         """
         with admin_session(self._sessions) as session:
             _upgrade.check_tables(session)
@@ -113,6 +113,7 @@ class MySQLReceiver(Receiver):
         if routines:
             with admin_session(self._sessions) as session:
                 _upgrade.install(session)
+                _upgrade.check_definers(session)
 
     def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
         """Make the database reject changes to ``table`` unless the transaction has passed the fence for the row.
@@ -217,6 +218,9 @@ class MySQLReceiver(Receiver):
 
     def _check_health(self) -> None:
         trial_block(self, partial(self._transactions.run, isolation=DEFAULT_ISOLATION))
+        with admin_session(self._sessions) as session:
+            _upgrade.check_tables(session)
+            _upgrade.check_storage(session)
         _floors.check_enforced(self._sessions, self._requests._settings)
 
     def _outdated_routines(self) -> list[str]:

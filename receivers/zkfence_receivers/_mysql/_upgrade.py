@@ -7,6 +7,7 @@ Increment N with every change. Each routine must be safe with any version of the
 from __future__ import annotations
 
 import re
+import uuid
 import warnings
 from typing import Final
 
@@ -16,9 +17,10 @@ from pymysql.constants import ER
 from ..words import StoreFailed
 from . import _floors, _routines
 from ._connections import MySQLSession
-from ._errors import LOCK_WAIT_TIMEOUT, code_of
+from ._errors import DEFINER, LOCK_WAIT_TIMEOUT, code_of
 from ._maintenance import escaped, run_with_short_waits
 from ._settings import text_of
+from ._tables import ENSURE_ROW
 
 STATEMENTS: Final = (*_floors.STATEMENTS, *_routines.STATEMENTS)
 _HEAD: Final = re.compile(r"CREATE (PROCEDURE|TRIGGER) IF NOT EXISTS (\w+)")
@@ -27,17 +29,24 @@ SELECT HEX(routine_name), HEX(routine_comment) FROM information_schema.routines 
     AND routine_type = 'PROCEDURE' AND routine_name LIKE 'zkfence%%%%'
 UNION ALL SELECT HEX(trigger_name), HEX(action_statement) FROM information_schema.triggers
 WHERE trigger_schema = DATABASE() AND action_statement IS NOT NULL -- hidden without TRIGGER
-    AND event_object_table IN ('zkfence_resources', 'zkfence_bypass_words')"""
+    AND trigger_name LIKE 'zkfence%%%%'"""
 _GRANTS: Final = """
 SELECT user, host, proc_priv FROM mysql.procs_priv WHERE db = DATABASE() AND routine_name = %s
     AND routine_type = 'PROCEDURE' AND proc_priv <> '' AND @@automatic_sp_privileges"""
 _DENIED: Final = (ER.DBACCESS_DENIED_ERROR, ER.TABLEACCESS_DENIED_ERROR, ER.PROCACCESS_DENIED_ERROR)
 _MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
-# If a key exists, its value was created before it.
+# If a key exists, its value was created before it. A dump has the tables in name order, each with its triggers.
 _REQUIRES: Final = {
     **dict.fromkeys(("zkfence_resets", "zkfence_floors", "zkfence_fence"), "zkfence_resources"),
+    **dict.fromkeys(("zkfence_bypasses", "zkfence_outbox"), "zkfence_resources"),
     "zkfence_check_floor": "zkfence_floors",
+    "zkfence_bypass_words": "zkfence_retirements",  # the marks are loaded between these two
 }
+_UNSUITABLE: Final = """
+SELECT table_name, IF(engine = 'InnoDB', 'DROP SYSTEM VERSIONING', 'ENGINE = InnoDB') FROM information_schema.tables
+WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|bypass_words)$' AND table_schema =
+    DATABASE() AND (engine <> 'InnoDB' OR table_type = 'SYSTEM VERSIONED' AND table_name = 'zkfence_resources')"""
+_FIRE_TRIGGERS: Final = ENSURE_ROW.replace("(%s)", "('<name>'), ('<name>')")  # inserts, then updates
 
 
 def outdated(session: MySQLSession) -> list[str]:
@@ -48,16 +57,36 @@ def outdated(session: MySQLSession) -> list[str]:
 
 
 def check_tables(session: MySQLSession) -> None:
-    """Raise `StoreFailed` if the marks or floors were dropped. An empty replacement would admit stale holders."""
+    """Raise `StoreFailed` if the marks or floors were lost. An empty replacement would admit stale holders."""
     installed = _installed(session)
-    for witness, table in _REQUIRES.items():
-        if _probe(session, table) == ER.NO_SUCH_TABLE and (witness in installed or not _probe(session, witness)):
+    guards = {name: "zkfence_resources" for name in installed if re.match("zkfence_[0-9a-f]{16}_", name)}
+    for witness, table in (_REQUIRES | guards).items():
+        # Probe the witness first, because a concurrent first migration may create both meanwhile.
+        if (witness in installed or not _probe(session, witness)) and _probe(session, table) == ER.NO_SUCH_TABLE:
             raise StoreFailed(
                 "",
-                f"the table {table} was dropped, but {witness} remains. An empty table would admit stale holders, so "
-                "restore it from a backup. To accept the loss, stop all workers, discard their queued tasks, and run "
-                "the SQL from MySQLReceiver.migration(routines=True)",
+                f"the table {table} was dropped, or a load stopped early, as {witness} exists. Missing marks admit "
+                "stale holders, so restore a complete backup. To accept the loss, stop all workers, discard their "
+                "queued tasks, and run the SQL from MySQLReceiver.migration(routines=True)",
             )
+
+
+def check_storage(session: MySQLSession) -> None:
+    for table, repair in (map(text_of, row) for row in session.run(_UNSUITABLE).fetchall()):
+        raise StoreFailed("", f"{table} must be a plain InnoDB table. Run ALTER TABLE {table} {repair}")
+
+
+def check_definers(session: MySQLSession) -> None:
+    """Raise `StoreFailed` if the triggers or routines are denied access. The caller's own privileges do not matter."""
+    caller = text_of(session.run("SELECT CURRENT_USER()").fetchall()[0][0]).rpartition("@")[0]
+    for probe in (_FIRE_TRIGGERS.replace("<name>", uuid.uuid4().hex), "CALL zkfence_end()", _routines.CALL_GUARD):
+        try:
+            session.run("START TRANSACTION")
+            session.run(probe)
+        except pymysql.Error as error:  # MariaDB reports a missing definer as 1045 to most users
+            if code_of(error) in (1045, 1449) or (code_of(error) in _DENIED and f"'{caller}'@" not in error.args[1]):
+                raise StoreFailed("", f"the routines or triggers cannot run. {DEFINER} ({error})") from error
+        session.run("ROLLBACK")
 
 
 def install(session: MySQLSession) -> None:

@@ -91,3 +91,17 @@ def test_role_lasts_until_block_ends(bench, connect, fails, initial):
                 raise StoreFailed("r", "unlike other errors, this keeps the connection open")
     bench.sql(f"DROP ROLE {first}, {second}")
     assert found[0] == found[1]
+
+
+def test_attributes_reach_next_block(bench, connect):
+    store = bench.open(connect)
+    with store.transaction("r", Grant(7)) as first:
+        custom = type("Custom", (first.cursorclass,), {})
+        first.initialised, first.cursorclass = True, custom
+    with store.transaction("r", Grant(8)) as second:
+        assert (second.initialised, type(second.cursor())) == (True, custom)
+        if not isinstance(second, pymysql.Connection):
+            return  # mysqlclient cannot delete attributes
+        del second.initialised
+    with store.transaction("r", Grant(9)) as third:
+        assert not hasattr(third, "initialised")
