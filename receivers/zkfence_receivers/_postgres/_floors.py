@@ -34,10 +34,16 @@ END IF;
 
 -- Runs after the insertion, which may have waited for the deletion of the old mark. That mark's floor is committed.
 CREATE OR REPLACE FUNCTION {{schema}}.check_floor() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
     lowest bigint;
 BEGIN
+    -- A crash empties an unlogged table, so the mark or its floor may have been lost.
+    IF EXISTS (SELECT FROM pg_class WHERE oid IN (TG_RELID, to_regclass({{floors_literal}})) AND relpersistence = 'u')
+    THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'zkfence: the marks or floors are unlogged. After a '
+            'crash or failover, restore a backup. Otherwise run ALTER TABLE ... SET LOGGED';
+    END IF;
     -- The size does not depend on the snapshot, so 0 means that no floor has ever been raised.
     IF current_setting('transaction_isolation') <> 'read committed' AND pg_relation_size({{floors_literal}}) > 0 THEN
         -- A serialization failure if a floor has risen since the snapshot. Unlike FOR SHARE, this leaves no lock.
@@ -61,9 +67,9 @@ BEGIN
     RETURN new;
 END $$;
 
-IF NOT EXISTS (SELECT FROM pg_trigger JOIN pg_class AS c ON c.oid = tgrelid
+IF 2 > (SELECT count(*) FROM pg_trigger JOIN pg_class AS c ON c.oid = tgrelid
         JOIN pg_namespace AS n ON n.oid = relnamespace
-        WHERE nspname = {{name}} AND relname = 'marks' AND tgname = 'check_floor') THEN
+        WHERE nspname = {{name}} AND relname = 'marks' AND tgname IN ('check_floor', 'keep_written')) THEN
     -- Workers queue behind a waiting lock request, so wait briefly and let them run between the attempts.
     FOR attempt IN 1..10 LOOP
         BEGIN
@@ -78,6 +84,7 @@ IF NOT EXISTS (SELECT FROM pg_trigger JOIN pg_class AS c ON c.oid = tgrelid
         END;
     END LOOP;
     PERFORM set_config('lock_timeout', usual_timeout, true);
+    DROP TRIGGER IF EXISTS check_floor ON {{marks}};
     CREATE TRIGGER check_floor AFTER INSERT ON {{marks}} FOR EACH ROW EXECUTE FUNCTION {{schema}}.check_floor();
     DROP TRIGGER IF EXISTS keep_written ON {{marks}};
     CREATE TRIGGER keep_written BEFORE UPDATE OF written ON {{marks}}

@@ -136,6 +136,9 @@ BEGIN
             AND 'off' IN (current_setting('fsync', true), current_setting('full_page_writes', true)) THEN
         ignored := {{schema}}.reject('unsafe-store', resource, 'It must be a primary with fsync and full_page_writes '
             'on. If it is durable by other means, pass durability => ''asserted''.');
+    ELSIF current_setting('session_replication_role') = 'replica' THEN
+        ignored := {{schema}}.reject('unsafe-store', resource, 'A replica session skips the triggers that enforce '
+            'floors. Run RESET session_replication_role, and remove the setting from the role and the database.');
     END IF;
     -- These settings outlast the function, because its SET clause restores only search_path.
     IF current_setting('synchronous_commit') = 'off' THEN

@@ -20,6 +20,17 @@ from ._steps import Row, Statement
 MARK_FORMAT: Final = 1
 _NAMES: Final = ("marks", "data", "resets", "outbox", "floors", "write_next")
 
+# Selects a message for each change that loses marks. A function's source keeps the schema's name from before a rename.
+HAZARDS: Final = """
+    SELECT concat('the table ', c.oid::regclass, ' is unlogged, so a crash or failover empties it. If one has ',
+        'happened, restore a backup. Otherwise run ALTER TABLE ', c.oid::regclass, ' SET LOGGED') AS hazard
+    FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+    WHERE nspname = {name} AND relname IN ('marks', 'data', 'floors') AND relpersistence = 'u'
+    UNION ALL SELECT concat('the schema ', {name}, ' was renamed to ', nspname, '. Rename it back, because an empty ',
+        'one would accept stale holders. To keep the new name, pass it as the schema everywhere, and migrate there')
+    FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
+    WHERE nspname <> {name} AND proname = 'write_next' AND strpos(prosrc, 'UPDATE ' || {marks_literal}) > 0"""
+
 _MIGRATION: Final = """\
 -- zkfence: marks, data and the reset log. This migration is idempotent. It is a single statement, so it is atomic both
 -- on its own and inside a migration tool's transaction.
@@ -30,6 +41,11 @@ DO $migration$ DECLARE
     usual_timeout text := current_setting('lock_timeout');
 BEGIN
 PERFORM pg_advisory_xact_lock(7305450180911529061);  -- serializes concurrent migrations
+
+FOR lost IN{hazards}
+LOOP
+    RAISE object_not_in_prerequisite_state USING MESSAGE = 'zkfence: ' || lost;
+END LOOP;
 
 -- CREATE SCHEMA IF NOT EXISTS requires the CREATE privilege even if the schema exists.
 IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN CREATE SCHEMA {schema}; END IF;
@@ -198,7 +214,8 @@ class Tables:
         return int.from_bytes(hashlib.sha256(name).digest()[:8], signed=True)
 
     def migration(self) -> str:
-        return _MIGRATION.format(routines=(_floors.MIGRATION + ROUTINES).format_map(self._names), **self._names)
+        routines = (_floors.MIGRATION + ROUTINES).format_map(self._names)
+        return _MIGRATION.format(routines=routines, hazards=HAZARDS.format_map(self._names), **self._names)
 
     def mark(self, resource: str) -> Statement:
         return self.statement(_MARK, to_ascii(resource))

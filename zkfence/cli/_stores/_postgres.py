@@ -16,10 +16,6 @@ if TYPE_CHECKING:
 
 _CONNECT_TIMEOUT: Final = 10  # seconds
 _NO_TABLES: Final = "schema {} has no zkfence tables: run the SQL from `zkfence receiver postgres migration`"
-_FLOORS_UNENFORCED: Final = """
-    SELECT FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
-    WHERE nspname = %s AND proname = 'check_floor'
-        AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = p.oid AND tgenabled IN ('O', 'A'))"""
 _PUBLIC_ROUTINES: Final = """
     SELECT p.oid::regproc::text FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = %s AND proname IN ('bypass', 'fence') AND has_function_privilege('public', p.oid, 'EXECUTE')"""
@@ -82,11 +78,6 @@ class PostgresStore(StoreAdapter):
             tables = "SELECT 1 FROM pg_tables WHERE schemaname = %s AND tablename = 'marks'"
             if not connection.execute(tables, [schema]).fetchone():
                 found.problems.append(_NO_TABLES.format(schema))
-            elif connection.execute(_FLOORS_UNENFORCED, [schema]).rowcount:
-                found.problems.append(
-                    "the trigger check_floor is missing or disabled, as after an interrupted restore or if the marks "
-                    "table was recreated. Verify the marks and floors, then call migrate() and enable the triggers"
-                )
             for (name,) in connection.execute(_PUBLIC_ROUTINES, [schema]):
                 found.warnings.append(
                     f"PUBLIC may call {name}(), as after a restore without privileges. Grant EXECUTE to the roles that "
