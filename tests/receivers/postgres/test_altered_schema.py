@@ -48,7 +48,7 @@ def test_unlogged_table_is_rejected(bench: Bench, table: str) -> None:
     fill(store)
     bench.sql(f"ALTER TABLE {{}}.{table} SET UNLOGGED")
     for operation in store.migrate, lambda: check_health(store), lambda: store._check_retirement(all_upgraded=False):
-        with pytest.raises(ReceiverError, match="unlogged.* SET LOGGED"):
+        with pytest.raises(ReceiverError, match=r"unlogged.* SET LOGGED"):
             operation()
     bench.sql(f"ALTER TABLE {{}}.{table} SET LOGGED")
     store.migrate()
