@@ -7,7 +7,6 @@ Increment N with every change. Each routine must be safe with any version of the
 from __future__ import annotations
 
 import re
-import uuid
 import warnings
 from typing import Final
 
@@ -15,12 +14,11 @@ import pymysql
 from pymysql.constants import ER
 
 from ..words import StoreFailed
-from . import _floors, _routines
+from . import _floors, _routines, _tables
 from ._connections import MySQLSession
 from ._errors import DEFINER, LOCK_WAIT_TIMEOUT, code_of
 from ._maintenance import escaped, run_with_short_waits
 from ._settings import text_of
-from ._tables import ENSURE_ROW
 
 STATEMENTS: Final = (*_floors.STATEMENTS, *_routines.STATEMENTS)
 _HEAD: Final = re.compile(r"CREATE (PROCEDURE|TRIGGER) IF NOT EXISTS (\w+)")
@@ -37,8 +35,7 @@ _DENIED: Final = (ER.DBACCESS_DENIED_ERROR, ER.TABLEACCESS_DENIED_ERROR, ER.PROC
 _MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
 # If a key exists, its value was created before it. A dump has the tables in name order, each with its triggers.
 _REQUIRES: Final = {
-    **dict.fromkeys(("zkfence_resets", "zkfence_floors", "zkfence_fence"), "zkfence_resources"),
-    **dict.fromkeys(("zkfence_bypasses", "zkfence_outbox"), "zkfence_resources"),
+    **{f"zkfence_{each}": "zkfence_resources" for each in ("resets", "outbox", "floors", "bypasses", "fence")},
     "zkfence_check_floor": "zkfence_floors",
     "zkfence_bypass_words": "zkfence_retirements",  # the marks are loaded between these two
 }
@@ -46,7 +43,7 @@ _UNSUITABLE: Final = """
 SELECT table_name, IF(engine = 'InnoDB', 'DROP SYSTEM VERSIONING', 'ENGINE = InnoDB') FROM information_schema.tables
 WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|bypass_words)$' AND table_schema =
     DATABASE() AND (engine <> 'InnoDB' OR table_type = 'SYSTEM VERSIONED' AND table_name = 'zkfence_resources')"""
-_FIRE_TRIGGERS: Final = ENSURE_ROW.replace("(%s)", "('<name>'), ('<name>')")  # inserts, then updates
+_FIRE_TRIGGERS: Final = _tables.ENSURE_ROW.replace("(%s)", ", ".join(["(CONCAT('zkfence-', CONNECTION_ID()))"] * 2))
 
 
 def outdated(session: MySQLSession) -> list[str]:
@@ -79,7 +76,7 @@ def check_storage(session: MySQLSession) -> None:
 def check_definers(session: MySQLSession) -> None:
     """Raise `StoreFailed` if the triggers or routines are denied access. The caller's own privileges do not matter."""
     caller = text_of(session.run("SELECT CURRENT_USER()").fetchall()[0][0]).rpartition("@")[0]
-    for probe in (_FIRE_TRIGGERS.replace("<name>", uuid.uuid4().hex), "CALL zkfence_end()", _routines.CALL_GUARD):
+    for probe in (_FIRE_TRIGGERS, "CALL zkfence_end()", _routines.CALL_GUARD):
         try:
             session.run("START TRANSACTION")
             session.run(probe)

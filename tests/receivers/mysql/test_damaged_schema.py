@@ -99,6 +99,7 @@ def test_lost_definer_is_reported_until_account_is_restored(bench, loss):
             bench.open().migrate(routines=True)
 
         bench.sql(f"CREATE USER IF NOT EXISTS {definer} ACCOUNT LOCK")
+        bench.sql(f"ALTER USER {definer} ACCOUNT LOCK")
         bench.sql(f"GRANT {everything} TO {definer}")
         bench.open().migrate(routines=True)
         with bench.open(lambda: bench.connect(**login)).transaction("r", Grant(7)) as connection:
