@@ -96,9 +96,9 @@ class PooledConnections(ConnectionSource):
         self._own_session: WeakKeyDictionary[Connection, bool] = WeakKeyDictionary()
 
     def take(self) -> Connection:
-        """Skip read-only connections. If every idle one is, a new one shows whether the server still is."""
+        """Skip read-only connections. There are at most ``pool_size``, including those still being opened."""
         connection = self._take_probed()
-        for _ in range(self._pool.get_stats()["pool_available"] + 1 if connection in READ_ONLY else 0):
+        for _ in range(self._pool.get_stats()["pool_size"] if connection in READ_ONLY else 0):
             connection.pgconn.finish()  # close() may return it to the pool instead
             self._pool.putconn(connection)
             connection = self._take_probed()
@@ -332,7 +332,7 @@ class BorrowedConnection:
                     if self._user is not None:
                         step = Commit(step.check + b", " + ROLE_AT_COMMIT)
                     results = send(connection, step.send())
-                    if self._user == session_user(connection):
+                    if self._user == session_user(connection) and results[0].rows[0][-1] != b"replica":
                         self._user = None
                     return results
                 case Send():

@@ -81,7 +81,7 @@ class PooledConnections(ConnectionSource):
 
     async def take(self) -> AsyncConnection:
         connection = await self._take_probed()
-        for _ in range(self._pool.get_stats()["pool_available"] + 1 if connection in READ_ONLY else 0):
+        for _ in range(self._pool.get_stats()["pool_size"] if connection in READ_ONLY else 0):
             connection.pgconn.finish()  # close() may return it to the pool instead
             await self._pool.putconn(connection)
             connection = await self._take_probed()
@@ -255,7 +255,7 @@ class BorrowedConnection:
                     if self._user is not None:
                         step = Commit(step.check + b", " + ROLE_AT_COMMIT)
                     results = await send(connection, step.send())
-                    if self._user == session_user(connection):
+                    if self._user == session_user(connection) and results[0].rows[0][-1] != b"replica":
                         self._user = None
                     return results
                 case Send():

@@ -13,7 +13,7 @@ from ..words import CLAIMS, Action, Mark, ReceiverError, StoreFailed, Token, Uns
 from ..words._admit import floor_of
 from ..words._stamp import is_numbered
 from ._errors import read_only, translate
-from ._row_lock import READ_FLOORS, floors_in, lock
+from ._row_lock import READ_FLOORS, check_replica, floors_in, lock
 from ._schema import Tables, mark_of
 from ._sessions import ON_PRIMARY
 from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, PostgresSettings
@@ -29,6 +29,7 @@ _VERIFIED: Final = b"SELECT r.*, CASE WHEN pg_is_in_recovery() THEN pg_current_x
 # A proxy takes the first query for a read. Pgpool-II chooses the server for reads at random, once for each session.
 _PLAIN_READ: Final = Statement(b"SELECT current_setting('transaction_read_only')")
 _STANDBYS: Final = Statement(b"SELECT FROM pg_stat_replication")
+_UNLESS_REPLICA: Final = b" WHERE current_setting('session_replication_role') <> 'replica'"
 _SESSIONS_SAMPLED: Final = 10
 _RESPECT_FREEZE: Final = Statement(
     b"SELECT set_config('transaction_read_only', current_setting('default_transaction_read_only'), true)"
@@ -43,11 +44,15 @@ class PostgresProtocol:
         self.settings = settings
         self.cache = MarkCache()
 
-    def check(self) -> Steps[None]:
+    def check(self, *, retiring: bool = False) -> Steps[None]:
         [row] = yield from self.query("", READ_SETTINGS)
         self.settings.check_server("", row)
         if row[-1] == b"on":
             raise read_only("", "default_transaction_read_only is on")
+        try:
+            yield from check_replica(self.tables, "", row, retiring=retiring)
+        except (psycopg.Error, ConnectionLost) as error:
+            raise translate("", error) from error
 
     def check_routing(self) -> Steps[None]:
         """Raise `UnsafeStore` if a proxy sends plain queries to a standby. The primary must accept writes."""
@@ -150,7 +155,9 @@ class PostgresProtocol:
             resource, known, mark, request.payload, lock_timeout=BRIEF_WAIT, verify=self.settings.verify
         )
         try:
-            [result] = yield Send((statement,), autocommit=True)
+            [result] = yield Send(
+                (Statement(statement.query + _UNLESS_REPLICA, statement.parameters),), autocommit=True
+            )
         except Unreachable as error:
             raise translate(resource, error) from error
         except LostWhileIdle:

@@ -217,6 +217,7 @@ class PostgresReceiver(Receiver):
         return self._run(self._protocol.floors())
 
     def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
+        self._run(self._protocol.check(retiring=True))
         return self._run(_retirement.raise_floor(self._protocol, prefix, floor))
 
     def _retire(self, prefix: str) -> Iterator[int]:

@@ -12,7 +12,7 @@ from psycopg import Error, errors
 from .._receiver import Request
 from .._sql._lost_responses import BlockRequest, ConnectionLost
 from .._sql._orm import OWN_LEVEL
-from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token
+from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token, UnsafeStore
 from ..words._admit import floor_of
 from ._errors import busy
 from ._floors import floor_in
@@ -26,6 +26,11 @@ ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 Progress: TypeAlias = tuple[bytes, bytes | None]  # the PID of a COPY, and the bytes that it has processed
 
 READ_FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
+# Only READ COMMITTED is certain to see a new floor. The table's size does not depend on the snapshot.
+_USES_TRIGGERS: Final = """SELECT nullif(size > 0 AND current_setting('transaction_isolation') <> 'read committed'
+    OR EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc(quote_ident({name}) || '.protected')), false),
+    nullif(size, 0) FROM pg_relation_size(to_regclass({floors_literal})) AS size"""
+_REPLICA: Final = "session_replication_role = replica disables floors and protected tables. Unset it, and reconnect"
 _LOCK_ATTEMPTS: Final = 20
 _COPIES: Final = Statement(b"SELECT pid, bytes_processed FROM pg_stat_progress_copy")  # PostgreSQL 14 and later
 
@@ -79,7 +84,7 @@ def lock(
             for resource, stamp in stamps.items():
                 first = [RESTORE_TIMEOUT_STATEMENT] if locked else []
                 until = deadline - (early if copies is None else 0)
-                locked.append((yield from _lock_once(tables, settings, resource, stamp, first, until, mode)))
+                locked.append((yield from _lock_once(tables, settings, resource, stamp, first, until, mode, lookup)))
         except errors.SerializationFailure:
             if not restartable:
                 raise
@@ -126,6 +131,14 @@ def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
             claim.check()
 
 
+def check_replica(tables: Tables, resource: str, server: Row, *, retiring: bool = False) -> Steps[None]:
+    """Raise if the session skips triggers that the store needs. Call it after inserting a mark: floors can rise."""
+    if server[4] == b"replica":
+        [[needed, has_rows]] = (yield Send((tables.statement(_USES_TRIGGERS),)))[0].rows
+        if retiring or needed or (has_rows and (yield Send((tables.statement(READ_FLOORS),)))[0].rows):
+            raise UnsafeStore(resource, _REPLICA)
+
+
 def floors_in(rows: list[Row]) -> dict[str, Token]:
     return {from_ascii((prefix or b"").decode()): Token(int(token or 0)) for prefix, token in rows}
 
@@ -156,10 +169,13 @@ def _lock_once(
     first: list[Statement],
     deadline: float,
     mode: str | None,
+    lookup: bool,
 ) -> Steps[LockedRow]:
     begin = settings.begin(tables.advisory_key(resource), deadline - time.monotonic())
     *_, server_settings, found = yield Send((*first, begin, tables.lock(resource)), isolation=mode)
     settings.check_server(resource, server_settings.rows[0])
+    if found.rows and not lookup:
+        yield from check_replica(tables, resource, server_settings.rows[0])
     if found.rows:
         return LockedRow(mark_of(resource, found.rows[0]))
     if stamp is None:
@@ -171,6 +187,7 @@ def _lock_once(
         if (floor := floor_in(error)) is None:
             raise
         raise StaleToken(resource, stamp, None, floor=floor) from None
+    yield from check_replica(tables, resource, server_settings.rows[0])
     if inserted.tag == "INSERT 0 1":
         return LockedRow(None, data_present=bool(present.rows))
     if not found.rows:

@@ -26,9 +26,16 @@ READ_ONLY: Final[WeakSet[Connection | AsyncConnection]] = WeakSet()
 ON_PRIMARY: Final = b"/*NO LOAD BALANCE*/ "  # Pgpool-II's prefix for a query that must not go to a standby
 _IS_READ_ONLY: Final = b"pg_is_in_recovery() OR current_setting('default_transaction_read_only')::boolean"
 PROBE: Final = Send((Statement(ON_PRIMARY + b"SELECT pg_backend_pid(), " + _IS_READ_ONLY),))
-# An expression that resets the role when the transaction commits. Deferred triggers still run with the block's role.
-ROLE_AT_COMMIT: Final = b"set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0), true)"
-RESET_ROLE: Final = Send((Statement(b"RESET SESSION AUTHORIZATION; RESET ROLE"),), autocommit=True)
+# Resets the role when the transaction commits. Deferred triggers still run with the block's role. The replication role
+# is only read, because resetting it requires a privilege; if `RESET_ROLE` lacks that, the connection is closed.
+ROLE_AT_COMMIT: Final = b"""set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0),
+    true), current_setting('session_replication_role')"""
+_RESET: Final = b"""RESET SESSION AUTHORIZATION; RESET ROLE; SELECT set_config(name, NULL, false) FROM pg_settings
+    WHERE current_setting('session_replication_role') = 'replica'
+        AND name = 'session_replication_role' AND source = 'session'"""
+RESET_ROLE: Final = Send((Statement(_RESET),), autocommit=True)
+# psycopg's state that a block may leave unfinished, and that must not reach the next one.
+_NOT_CARRIED: Final = ("_pipeline", "_num_transactions", "_tpc", "_autocommit", "_begin_statement", "_closed", "_pool")
 
 _holding: Final[ContextVar[object]] = ContextVar("zkfence_single_connection", default=False)
 
@@ -73,8 +80,14 @@ def alias_of(connection: C) -> C:
     waits for a statement in flight.
     """
     alias = object.__new__(connection.__class__)
-    vars(alias).update(vars(connection))
+    _copy_attributes(connection, alias)
     return alias
+
+
+def _copy_attributes(source: object, target: object, skipped: tuple[str, ...] = ()) -> None:
+    target.__dict__ = vars(source) | {name: vars(target)[name] for name in skipped if name in vars(target)}
+    for name, value in state[1].items() if isinstance(state := object.__getstate__(source), tuple) else ():  # __slots__
+        object.__setattr__(target, name, value)
 
 
 @contextlib.contextmanager
@@ -87,6 +100,7 @@ def block_mode(lent: Connection | AsyncConnection, connection: object) -> Genera
             yield
     finally:
         if lent is not connection:
+            _copy_attributes(lent, connection, _NOT_CARRIED)
             lent.__class__ = _ended(lent.__class__)  # type: ignore[arg-type]
 
 

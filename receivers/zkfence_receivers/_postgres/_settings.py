@@ -29,7 +29,8 @@ _REQUIRED: Final = {
 KEEP_DURABLE: Final = """set_config('synchronous_commit', CASE current_setting('synchronous_commit')
         WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, true)"""
 SERVER_SETTINGS: Final = """current_setting('fsync', true), current_setting('full_page_writes', true),
-        current_setting('server_version_num', true), pg_is_in_recovery()::text"""  # for `check_server`
+        current_setting('server_version_num', true), pg_is_in_recovery()::text,
+        current_setting('session_replication_role')"""  # for `check_server` and `check_replica`
 # statement_timeout limits the total wait for the mark's row, until `RESTORE_TIMEOUT` runs. lock_timeout is unsuitable,
 # because it restarts whenever an earlier waiter times out. The role's own timeouts are overridden, because they may
 # expire before a stalled holder is terminated.

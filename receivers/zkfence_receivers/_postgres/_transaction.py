@@ -18,7 +18,7 @@ from ..words import Mark, Mode, OutcomeUnknown, ReceiverError, StoreFailed, Tran
 from ..words._admit import floor_of
 from ._errors import translate
 from ._protocol import PostgresProtocol
-from ._row_lock import IsolationLevel, lock
+from ._row_lock import IsolationLevel, check_replica, lock
 from ._settings import JOIN, SENTINEL, before_commit
 from ._steps import (
     AsyncConnection,
@@ -99,6 +99,7 @@ def _open_with_upsert(
         if len(opened.rows) == len(requests):
             *server, transaction, _ = opened.rows[0]
             protocol.settings.check_server(requests[0].resource, server)
+            yield from check_replica(protocol.tables, requests[0].resource, server)
             return int(transaction or 0)
     yield Restart()
     return None

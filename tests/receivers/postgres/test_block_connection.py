@@ -9,6 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+from psycopg.rows import dict_row
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from zkfence_receivers import StaleToken, StoreBusy, Token, TransactionEnded, aio
 from zkfence_receivers._postgres import _connections, _connections_async
@@ -35,6 +37,45 @@ async def test_ended_block_cannot_touch_later_blocks(bench, kind, fails):
                         await done(late())
                 await done(old.close())
     assert bench.rows == [2, 3, 4]
+
+
+@each_client("conninfo")
+@pytest.mark.parametrize("fails", [False, True])
+async def test_attributes_reach_the_next_block(bench, kind, fails):
+    factory = psycopg.ClientCursor if "blocking" in kind else psycopg.AsyncClientCursor
+    async with opened(bench, kind) as store:
+        with contextlib.suppress(KeyError):
+            async with entered(store.transaction("r", Grant(1))) as old:
+                old.row_factory, old.cursor_factory, old._ready = dict_row, factory, True
+                if fails:
+                    raise KeyError
+        old._ready = False  # too late
+        async with entered(store.transaction("r", Grant(2))) as new:
+            cursor = await done(new.execute("SELECT 1 AS a"))
+            assert (type(cursor), await done(cursor.fetchall()), new._ready) == (factory, [{"a": 1}], True)
+            del new._ready
+        async with entered(store.transaction("r", Grant(3))) as new:
+            assert not hasattr(new, "_ready")
+
+
+@each_client("pool")
+async def test_connection_class_keeps_its_slots(bench, kind):
+    blocking = "blocking" in kind
+
+    class Counting(psycopg.Connection if blocking else psycopg.AsyncConnection):
+        __slots__ = ("blocks", "unset")
+
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            self.blocks = 0
+
+    make = ConnectionPool if blocking else AsyncConnectionPool
+    pool = make(bench.server.dsn, min_size=1, connection_class=Counting, open=False)
+    async with opened(bench, kind, pool=pool) as store:
+        for token in 1, 2:
+            async with entered(store.transaction("r", Grant(token))) as connection:
+                connection.blocks += 1
+                assert connection.blocks == token
 
 
 def test_failed_block_discards_running_and_queued_statements(bench):

@@ -4,6 +4,7 @@ import contextlib
 
 import pytest
 import sqlalchemy
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from tests.tools.lossy_proxy import Proxy
 from tests.tools.tiers import slow
@@ -55,6 +56,26 @@ async def test_freeze_rejects_changes_until_the_thaw(bench, freeze, kind):
         freeze.end()
         await job(bench, store, 2)
     assert bench.rows == [2]
+
+
+@each_client("pool")
+async def test_thaw_skips_frozen_connections_that_reach_the_pool_late(bench, freeze, kind):
+    late = []
+
+    def configure(connection):  # a frozen connection overtakes each replacement
+        return pool.putconn(late.pop()) if late else None
+
+    async def configure_async(connection):
+        await done(configure(connection))
+
+    make, hook = (ConnectionPool, configure) if "blocking" in kind else (AsyncConnectionPool, configure_async)
+    pool = make(freeze.dsn, min_size=3, num_workers=1, configure=hook, open=False)
+    freeze.begin()
+    async with opened(bench, kind, pool=pool) as store:
+        late += [await done(pool.getconn()) for _ in range(2)]
+        freeze.end()
+        await job(bench, store, 1)
+    assert bench.rows == [1]
 
 
 def test_freeze_stops_handles_and_maintenance(bench, freeze):

@@ -55,15 +55,10 @@ async def test_receiver_follows_address_from_standby_to_primary(bench, standby, 
                 await done(store.claim("r", Grant(8)))
             assert (await done(store.mark("r"))).token == 7  # inspecting a standby is allowed
             address.target = f"127.0.0.1:{bench.server.port}"
-            failures = 0
             for token in range(8, 14):
-                try:
-                    async with entered(store.transaction("r", Grant(token))) as connection:
-                        await add(bench, connection, token)
-                except UnsafeStore:  # a pool was still opening a connection when the address moved
-                    failures += 1
-    assert failures <= (3 if kind.endswith("pool") else 0)
-    assert bench.rows[-1] == 13
+                async with entered(store.transaction("r", Grant(token))) as connection:
+                    await add(bench, connection, token)
+    assert bench.rows == list(range(8, 14))
 
 
 @each_client("conninfo")

@@ -44,11 +44,13 @@ async def entered(manager: Any) -> AsyncIterator[Any]:
 
 
 @contextlib.asynccontextmanager
-async def opened(bench: Bench, kind: str, dsn: str | None = None, **options: Any) -> AsyncIterator[Any]:
+async def opened(
+    bench: Bench, kind: str, dsn: str | None = None, *, pool: Any = None, **options: Any
+) -> AsyncIterator[Any]:
     blocking, dsn = kind.startswith("blocking"), dsn or bench.server.dsn
     source: Any = contextlib.nullcontext(dsn)
     if kind.endswith("pool"):
-        source = (ConnectionPool if blocking else AsyncConnectionPool)(dsn, min_size=3, open=False)
+        source = pool or (ConnectionPool if blocking else AsyncConnectionPool)(dsn, min_size=3, open=False)
     elif kind.endswith("connection"):
         source = await done((psycopg.Connection if blocking else psycopg.AsyncConnection).connect(dsn))
     receiver = PostgresReceiver if blocking else aio.PostgresReceiver
