@@ -38,9 +38,8 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET row_
 DECLARE
     lowest bigint;
 BEGIN
-    -- A crash empties an unlogged table, so the mark or its floor may have been lost.
-    IF EXISTS (SELECT FROM pg_class WHERE oid IN (TG_RELID, to_regclass({{floors_literal}})) AND relpersistence = 'u')
-    THEN
+    -- A crash empties an unlogged table. Only logged ones are publishable, which is cheaper to ask than pg_class.
+    IF NOT (pg_relation_is_publishable(TG_RELID) AND pg_relation_is_publishable({{floors_literal}})) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'zkfence: the marks or floors are unlogged. After a '
             'crash or failover, restore a backup. Otherwise run ALTER TABLE ... SET LOGGED';
     END IF;
