@@ -11,7 +11,7 @@ import zkfence
 from tests.tools.shared_epoch import lose_race_for_epoch
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, Token
-from zkfence._core import _acquire
+from zkfence._core import _shared_epoch
 
 from .tools.baselines import RELEASES, environment_for, since
 
@@ -111,20 +111,22 @@ def test_tokens_increase_after_old_version_deletes_idle_lock(old, zk, lock, zkfe
     assert token_of(lock) > before
 
 
-@pytest.mark.parametrize("who", ["worker", "repair"])
+@pytest.mark.parametrize("who", ["worker", "worker during a reopening", "repair"])
 def test_old_version_acquires_partially_created_lock(old, zk, lock, zkfence_namespace, monkeypatch, who):
-    earlier, opening = [], _acquire.opening
+    earlier, opening = [], _shared_epoch.create_with_first_contender
 
     def delayed(*arguments):
-        if who == "worker":
+        if who != "repair":
             earlier.append(old.token(zkfence_namespace, "a"))
         else:
             old.command(zkfence_namespace, "epoch", "raise", "--above", "50.7", "--yes")
             earlier.append(Token.of(50, 7))
         return opening(*arguments)
 
+    if who == "worker during a reopening":
+        zk.delete(f"{zkfence_namespace}/locks/a/{token_of(lock).epoch}")
     lose_race_for_epoch(zk, zkfence_namespace)
-    monkeypatch.setattr(_acquire, "opening", delayed)
+    monkeypatch.setattr(_shared_epoch, "create_with_first_contender", delayed)
     assert token_of(lock) > max(earlier)
 
 
