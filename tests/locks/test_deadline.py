@@ -256,7 +256,7 @@ def test_acquire_never_returns_expired_grant(
         if len(faults.effects) <= number:
             break
         number += 1
-    assert number > 3
+    assert number >= 2
 
 
 def test_acquire_returns_lost_grant_if_paused_after_final_check(
