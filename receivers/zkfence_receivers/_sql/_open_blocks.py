@@ -10,7 +10,14 @@ from typing import Any, Final, Self
 
 from ..words import ReceiverError
 
-_open: Final[dict[int, OpenBlock]] = {}  # keyed by id(connection)
+_open: Final[dict[int, OpenBlock]] = {}  # keyed by id(unwrapped(connection))
+
+
+def unwrapped(connection: Any) -> Any:
+    """Return the driver's own connection behind the proxies that tracers such as OpenTelemetry put around it."""
+    while (inner := getattr(connection, "__wrapped__", None)) is not None:
+        connection = inner
+    return connection
 
 
 class OpenBlock:
@@ -19,16 +26,17 @@ class OpenBlock:
     def __init__(self, resources: Sequence[str], connection: Any) -> None:
         self.resources = resources
         self.connection = connection
+        self._key = id(unwrapped(connection))
         self.inherited = False  # this process is a child that was forked inside the block
         self.unfinished: list[str] = []  # asynchronous calls that have not been awaited yet
 
     def __enter__(self) -> Self:
-        _open[id(self.connection)] = self
+        _open[self._key] = self
         return self
 
     def __exit__(self, *error: object) -> None:
         if not self.inherited:
-            del _open[id(self.connection)]
+            del _open[self._key]
 
     def check_owner(self) -> None:
         """Raise in a forked child, which must neither commit the block nor report it as committed. Also raise if an
@@ -46,7 +54,7 @@ class OpenBlock:
 
 
 def open_block_on(connection: object) -> OpenBlock | None:
-    return _open.get(id(connection))
+    return _open.get(id(unwrapped(connection)))
 
 
 def resources_fenced_by(connection: object) -> Sequence[str]:

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from ...words import ReceiverError, TransactionEnded
 from .._job import Job
+from .._open_blocks import unwrapped
 from ._write_guard import Guard
 
 WRONG_DRIVER: Final = (
@@ -26,7 +27,7 @@ OWN_LEVEL: Final = (
 
 @dataclass(slots=True)
 class Joined:
-    """The ORM's driver connection, as passed to the fence.
+    """The ORM's driver connection without any tracer's proxy, as passed to the fence.
 
     If ``commits`` is false, an outer transaction commits or rolls back later. The fence sets ``lost`` if it leaves the
     connection unusable.
@@ -35,6 +36,9 @@ class Joined:
     connection: Any
     commits: bool = True
     lost: bool = False
+
+    def __post_init__(self) -> None:
+        self.connection = unwrapped(self.connection)
 
 
 Fence: TypeAlias = Callable[[Joined], contextlib.AbstractContextManager[object]]

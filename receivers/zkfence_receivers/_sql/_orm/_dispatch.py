@@ -9,7 +9,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
 from .._job import Job
-from .._open_blocks import OpenBlock, open_block_on
+from .._open_blocks import OpenBlock, open_block_on, unwrapped
 from ._block import Fence, Joined, OrmBlock
 from ._write_guard import Guard
 
@@ -125,7 +125,7 @@ def driver_connection(given: Any) -> Any:
     if callable(getattr(given, "connection", None)):
         given = given.connection()
     pooled = getattr(given, "connection", given)
-    return getattr(pooled, "driver_connection", pooled)
+    return unwrapped(getattr(pooled, "driver_connection", pooled))
 
 
 def async_block_of(given: Any) -> OpenBlock | None:

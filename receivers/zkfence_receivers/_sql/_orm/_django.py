@@ -14,6 +14,7 @@ from django.db.backends.signals import connection_created
 
 from ...words import TransactionEnded
 from .._job import Job
+from .._open_blocks import unwrapped
 from ._block import Joined, OrmBlock
 from ._django_objects import SavedObjects, SnapshotHook, blocks
 from ._write_guard import NESTED, current_guard
@@ -101,7 +102,7 @@ class DjangoBlock(OrmBlock):
 
     def _commit(self) -> None:
         connection, resource = self._connection, self.job.resource
-        if connection.needs_rollback or connection.connection is not self._joined.connection:
+        if connection.needs_rollback or unwrapped(connection.connection) is not self._joined.connection:
             raise TransactionEnded(
                 resource,
                 committed=False,
