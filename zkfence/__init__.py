@@ -23,7 +23,16 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from zkfence_receivers._shared import _exports
-from zkfence_receivers.words import InvalidName, InvalidStamp, InvalidToken, Mode, Stamp, Token, ZkfenceError
+from zkfence_receivers.words import (
+    InvalidName,
+    InvalidStamp,
+    InvalidToken,
+    Mode,
+    RetryableError,
+    Stamp,
+    Token,
+    ZkfenceError,
+)
 
 from ._contender import Contender
 from ._errors import (
@@ -88,6 +97,7 @@ __all__ = [
     "NoAnswer",
     "NotConnected",
     "RepairRefused",
+    "RetryableError",
     "Stamp",
     "Term",
     "Token",

@@ -25,7 +25,7 @@
 
 from __future__ import annotations
 
-from zkfence_receivers.words import ZkfenceError
+from zkfence_receivers.words import RetryableError, ZkfenceError
 from zkfence_receivers.words._errors import note_rejection
 
 from ._contender import Contender
@@ -35,7 +35,7 @@ class LockError(ZkfenceError):
     """Base class for errors raised by locks."""
 
 
-class LockTimeout(LockError):
+class LockTimeout(LockError, RetryableError):
     """The lock did not become free before the timeout. The caller has left the queue.
 
     ``lock_name`` and ``timeout`` (seconds) are those of the call. ``holder`` is the first holder shortly before the
@@ -60,7 +60,7 @@ class LockCancelled(LockError):
         self.lock_name = lock_name
 
 
-class LockLost(LockError):
+class LockLost(LockError, RetryableError):
     """The grant is no longer valid, and another worker may hold the lock. Acquire again for a new token."""
 
     def __init__(self, lock_name: str, reason: str) -> None:
@@ -132,7 +132,7 @@ class TooManyLocks(LockError):
         self.limit = limit
 
 
-class NotConnected(LockError):
+class NotConnected(LockError, RetryableError):
     """No server responds, or the client is not started or is closed."""
 
 

@@ -7,6 +7,7 @@
     ├── InvalidToken           not a fencing token
     ├── InvalidStamp           not a stamp, or one of a newer format
     ├── TurnHeld               a request within a block of the same grant: it would wait for itself
+    ├── RetryableError         a second base class of the errors after which a job can run again
     ├── zkfence.LockError      errors raised by locks; see zkfence
     └── ReceiverError
         ├── Refused            the store rejected the request; nothing was changed
@@ -105,6 +106,15 @@ def _restore(error: type[ZkfenceError], args: tuple[object, ...], attributes: di
     return restored
 
 
+class RetryableError(ZkfenceError):
+    """The lock or the store was unavailable, or another worker took over. Run the job again, with a new grant.
+
+    The request or ``transaction()`` block that raised it changed nothing. The job's earlier ones stay committed, and
+    leaving ``with lock`` can raise `LockLost` after the last one, so the job must skip work that is already done.
+    Limit the attempts, because some causes are permanent.
+    """
+
+
 class InvalidName(ZkfenceError, ValueError):
     """A lock or resource name is empty, too long or not a string."""
 
@@ -170,11 +180,11 @@ class TransactionEnded(ReceiverError):
         self.committed = committed
 
 
-class StoreBusy(ReceiverError):
+class StoreBusy(ReceiverError, RetryableError):
     """Another request kept the resource locked until the timeout. Nothing was changed."""
 
 
-class StoreFailed(ReceiverError):
+class StoreFailed(ReceiverError, RetryableError):
     """The store was unreachable or the request failed. Data and mark are unchanged.
 
     The driver's error, if any, is in ``__cause__``.

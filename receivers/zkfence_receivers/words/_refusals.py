@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from ._errors import ReceiverError, ZkfenceError, note_rejection
+from ._errors import ReceiverError, RetryableError, ZkfenceError, note_rejection
 from ._mark import Mark
 from ._stamp import Mode, Stamp, is_numbered
 from ._token import MAX_TOKEN, Token
@@ -41,7 +41,7 @@ class Refused(ReceiverError):
         raise NotImplementedError
 
 
-class StaleToken(Refused):
+class StaleToken(Refused, RetryableError):
     """A newer holder has claimed or written the resource, so the sender no longer holds the lock.
 
     If marks were retired and the token is below the floor that replaced them, ``mark`` is ``None`` and ``floor`` is
