@@ -12,7 +12,7 @@ import zkfence_receivers
 
 from ..tools.pages import ROOT
 
-ROOTS = {"ZkfenceError", "LockError", "ReceiverError", "Refused"}  # described above the tables
+ROOTS = {"ZkfenceError", "LockError", "ReceiverError", "Refused", "RetryableError"}  # described above the tables
 
 
 def test_every_public_error_is_documented() -> None:

@@ -37,6 +37,7 @@ from ..words import (
     ZkfenceError,
     check_name,
 )
+from ..words._errors import ReadOnlyServer
 
 METHODS: Final = {
     Action.READ: ("GET", "/data"),
@@ -148,6 +149,8 @@ def problem(error: ZkfenceError) -> dict[str, Any]:
         fields |= {"mark": json.loads(stand_in.to_json()), "floor": error.floor and str(error.floor)}
     if isinstance(error, MarkCorrupt | OutcomeUnknown):
         fields["reason"] = error.reason
+    if isinstance(error, ReadOnlyServer):
+        fields["read_only"] = True
     if isinstance(error, MarkCorrupt):
         fields["advice"] = error.advice
     return fields
@@ -169,7 +172,7 @@ def read_problem(body: bytes, resource: str, request: Request | None = None) -> 
         if title in _INVALID:
             return _INVALID[title](detail)
         if title in _MESSAGES:
-            return _MESSAGES[title](resource, detail)
+            return (ReadOnlyServer if fields.get("read_only") else _MESSAGES[title])(resource, detail)
         if title == MarkCorrupt.__name__:
             return MarkCorrupt(resource, fields["reason"], fields["advice"])
         if request is None:

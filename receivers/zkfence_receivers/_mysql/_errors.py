@@ -8,6 +8,7 @@ import pymysql
 
 from .._sql._lost_responses import ConnectionLost, Unreachable, connection_lost, unreachable
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
+from ..words._errors import ReadOnlyServer
 
 READ_ONLY_TRANSACTION: Final = 1792
 NO_SAVEPOINT: Final = 1305
@@ -63,7 +64,7 @@ def is_lost(connection: pymysql.Connection[pymysql.cursors.Cursor], error: Excep
 
 
 def read_only(resource: str, reason: object) -> UnsafeStore:
-    return UnsafeStore(
+    return ReadOnlyServer(
         resource,
         f"the server is read-only, so it is frozen or a replica, and nothing was changed ({reason}). Connect to the "
         "primary, or retry after the maintenance",

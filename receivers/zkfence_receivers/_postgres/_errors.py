@@ -9,6 +9,7 @@ from psycopg import errors
 
 from .._sql._lost_responses import ConnectionLost, Unreachable, connection_lost, unreachable
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
+from ..words._errors import ReadOnlyServer
 
 _NOT_MIGRATED: Final = (
     errors.UndefinedTable,
@@ -27,7 +28,7 @@ def busy(resource: str) -> StoreBusy:
 
 
 def read_only(resource: str, reason: str) -> UnsafeStore:
-    return UnsafeStore(
+    return ReadOnlyServer(
         resource,
         f"{f'{resource!r}: ' if resource else ''}the server is read-only, and nothing was changed. If it is a standby, "
         "connect to the primary, and turn off load balancing in any proxy. If it is frozen with "

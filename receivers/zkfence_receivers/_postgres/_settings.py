@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
+from ..words._errors import ReadOnlyServer
 from ._steps import Row, Statement
 
 Durability = Literal["verified", "unverified", "asserted"]
@@ -126,7 +127,7 @@ class PostgresSettings:
         if version is not None and version.isdigit() and int(version) < _MIN_VERSION:
             problems.append(f"its version is {int(version) // 10000}, but 13 or later is required")
         if problems:
-            raise UnsafeStore(
+            raise (ReadOnlyServer if standby == "true" and len(problems) == 1 else UnsafeStore)(
                 resource,
                 "this PostgreSQL server is not durable or not usable, and nothing was changed: "
                 f"{'; '.join(problems)}. {_ASSERTED_HINT}",

@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
+from ..words._errors import ReadOnlyServer
 from ._errors import is_unknown_or_denied
 from ._wire import CommandBatch, Steps, pack
 
@@ -65,7 +66,8 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
     findings = yield from read_settings(info)
     if findings.problems:
         problems = "; ".join(findings.problems)
-        raise UnsafeStore(
+        is_replica = info.get("role") == "slave" and len(findings.problems) == 1
+        raise (ReadOnlyServer if is_replica else UnsafeStore)(
             resource,
             f"this Redis server is not safe for fencing, so the request was not sent: {problems}. " + _SKIP_HINT,
         )

@@ -23,7 +23,8 @@ from redis.exceptions import (
     TryAgainError,
 )
 
-from ..words import ReceiverError, StoreFailed, UnsafeStore
+from ..words import ReceiverError, StoreFailed
+from ..words._errors import ReadOnlyServer
 
 # Error responses from the server. redis-py misleadingly classifies the last three as connection errors.
 ERROR_RESPONSES: Final = (ResponseError, AuthenticationError, AuthorizationError, BusyLoadingError)
@@ -99,7 +100,7 @@ def translate(resource: str, error: RedisError, *, in_doubt: bool) -> ReceiverEr
     if in_doubt or _HALF_DONE in text:
         return None
     if code := _code(error, text):
-        kind = UnsafeStore if code == "READONLY" else StoreFailed
+        kind = ReadOnlyServer if code == "READONLY" else StoreFailed
         return kind(resource, f"{resource!r}: {_NOT_APPLIED[code]} ({text})")
     if isinstance(error, ResponseError):
         return None

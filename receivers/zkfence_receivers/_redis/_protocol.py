@@ -23,6 +23,7 @@ from ..words import (
     UnsafeStore,
     Verdict,
 )
+from ..words._errors import ReadOnlyServer
 from ..words._stamp import is_numbered
 from ._durability import DurabilityOptions, read_max_value_size
 from ._errors import ERROR_RESPONSES, explain, translate, wrapped_readonly_error
@@ -305,7 +306,7 @@ class Query(Exchange[T]):
         response, hello = yield from self._round_trip(pack(command, self.key) + pack(b"HELLO"), 2)
         fields = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else hello
         if isinstance(fields, dict) and fields.get(b"role") == b"replica" and not isinstance(response, Exception):
-            raise UnsafeStore(self.resource, f"{self.resource!r}: the server is a replica; connect to the master")
+            raise ReadOnlyServer(self.resource, f"{self.resource!r}: the server is a replica; connect to the master")
         return response
 
 

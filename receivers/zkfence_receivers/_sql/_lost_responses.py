@@ -18,6 +18,7 @@ from ..words import (
     OutcomeUnknown,
     ReceiverError,
     Refused,
+    RetryableError,
     StoreFailed,
     Token,
     TransactionEnded,
@@ -164,15 +165,16 @@ class TransactionBlock:
 @contextmanager
 def annotate_outcome(error: Exception) -> Generator[None, None, None]:
     """Add a note to ``error``, the user's exception, if `TransactionBlock.resolve` reports a partial commit or an
-    unknown outcome. Without the note, the caller would assume that everything was rolled back.
+    unknown outcome. Without the note, the caller would assume that everything was rolled back. A `RetryableError`
+    is replaced instead, because its handler would repeat the committed statements.
     """
     try:
         yield
-    except TransactionEnded as ended:
-        if ended.committed:
-            error.add_note(str(ended))
-    except OutcomeUnknown as unknown:
-        error.add_note(str(unknown))
+    except (TransactionEnded, OutcomeUnknown) as outcome:
+        if isinstance(outcome, OutcomeUnknown) or outcome.committed:
+            if isinstance(error, RetryableError):
+                raise outcome from error
+            error.add_note(str(outcome))
 
 
 def connection_lost(resource: str, lost: ConnectionLost, advice: str = "") -> StoreFailed:

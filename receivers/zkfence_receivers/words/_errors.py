@@ -20,13 +20,14 @@
         │   │   └── WrongNamespace   … of another ensemble or namespace
         │   ├── ReadOnlyStamp  a reader's stamp on a change
         │   └── Unfenced       existing data without a mark
-        ├── AlreadyApplied     a duplicate whose reply was too large to keep
+        ├── AlreadyApplied     a duplicate whose result was not stored
         ├── MarkCorrupt        the mark is unusable; needs an operator
         ├── OutcomeUnknown     the store did not respond; the change may be applied
         ├── TransactionEnded   the user's block committed or rolled back explicitly
         ├── StoreBusy          another request kept the resource locked
         ├── StoreFailed        the request failed; nothing was changed
         └── UnsafeStore        the store's settings are unsafe; nothing was sent
+            └── ReadOnlyServer   frozen or a replica; retryable, and not exported
 
 None of them derives from a class that retry helpers commonly catch (``ConnectionError``, ``OSError``, a driver's
 operational errors), because a rejected request should not be retried.
@@ -109,9 +110,9 @@ def _restore(error: type[ZkfenceError], args: tuple[object, ...], attributes: di
 class RetryableError(ZkfenceError):
     """The lock or the store was unavailable, or another worker took over. Run the job again, with a new grant.
 
-    The request or ``transaction()`` block that raised it changed nothing. The job's earlier ones stay committed, and
-    leaving ``with lock`` can raise `LockLost` after the last one, so the job must skip work that is already done.
-    Limit the attempts, because some causes are permanent.
+    The request or ``transaction()`` block that raised it changed nothing. The job's earlier ones stay committed, so a
+    job with several changes must skip those that are done. So must a job whose lock has ``raise_if_lost=True``, which
+    raises after the last change. Limit the attempts, because some causes are permanent.
     """
 
 
@@ -192,7 +193,18 @@ class StoreFailed(ReceiverError, RetryableError):
 
 
 class UnsafeStore(ReceiverError):
-    """The store's configuration cannot guarantee fencing. The message names the setting."""
+    """The store's configuration cannot guarantee fencing. The message names the setting.
+
+    If the server is merely read-only, as during a switchover, the error is also a `RetryableError`.
+    """
+
+
+class ReadOnlyServer(UnsafeStore, RetryableError):
+    """The server is frozen or a replica, as during a switchover. Nothing was changed."""
+
+
+# Metrics, the command line and HTTP responses identify errors by this name. Pickles and Celery use __qualname__.
+ReadOnlyServer.__name__ = UnsafeStore.__name__
 
 
 class UnverifiedStore(UserWarning):

@@ -245,13 +245,13 @@ class Unfenced(Refused):
 
 
 class AlreadyApplied(ReceiverError):
-    """The request is a duplicate and was not applied again. Its original response was too large to store."""
+    """The request is a duplicate and was not applied again. Its result, if it had one, was not stored."""
 
     def __init__(self, resource: str, stamp: Stamp) -> None:
         super().__init__(
             resource,
-            f"{resource!r}: request {stamp.op} of token {stamp.token.dotted} was already applied, but its response "
-            "was too large to store. Read the resource if you need the result",
+            f"{resource!r}: request {stamp.op} of token {stamp.token.dotted} was already applied, and was not "
+            "applied again. Read the resource if you need the result",
         )
         self.stamp = stamp
 
