@@ -9,7 +9,16 @@ from typing import TYPE_CHECKING
 
 from zkfence._core import _operations as core
 from zkfence._core._floor import find_floor
-from zkfence._core._layout import EPOCHS, contender_name, dump, load_identity, parse_node_name, sequence_of
+from zkfence._core._layout import (
+    EPOCHS,
+    PLACEHOLDER,
+    contender_name,
+    counter_path,
+    dump,
+    load_identity,
+    parse_node_name,
+    sequence_of,
+)
 from zkfence._core._repair import list_lock_nodes, raise_floor
 from zkfence._core._tidy import remove_idle
 from zkfence._errors import EpochExhausted, NamespaceDamaged, RepairRefused
@@ -110,6 +119,23 @@ class Faults:
     def delete_lock(self, task: Task) -> None:
         tree = self._world.leader.tree
         self._delete([path for path in tree if path.startswith(f"{LAYOUT.locks}/") and path.count("/") == 3])
+
+    def recreate_lock(self, task: Task) -> None:
+        """Replace a childless lock with a new one, which another session holds briefly."""
+        world, tree, lock = self._world, self._world.leader.tree, LAYOUT.lock("a")
+        if lock in tree and not tree[lock].children and (epoch := int(tree[LAYOUT.epoch].data) + 1) < EPOCHS:
+            self._delete([lock])
+            owner, counter = world.new_session(), counter_path(lock, epoch)
+            opening = (
+                core.SetData(LAYOUT.epoch, b"%d" % epoch),
+                core.Create(lock, PLACEHOLDER),
+                core.SetData(lock, dump(epoch=epoch)),
+                core.Create(counter),
+                core.Create(f"{counter}/{contender_name('x-', 0)}", dump(guid="other"), ephemeral=True),
+            )
+            world.leader.write(core.Multi(opening), owner)
+            world.follow()
+            world.timeline.after(20.0, world.close, owner)
 
     def delete_namespace(self, task: Task) -> None:
         self._delete([path for path in self._world.leader.tree if path == LAYOUT.namespace])

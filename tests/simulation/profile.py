@@ -89,8 +89,9 @@ def draw(random: Random, seed: int) -> Profile:
     if seed % 6 == 5:
         theme = random.choice((_floors, _retired, _rebuilt))
         profile = replace(_random_profile(random), retires=True, **theme(random))
-    elif seed % 101 == 100:
-        profile = replace(_random_profile(random), **_late_release(random))
+    elif seed % 101 >= 98:
+        theme = (_early_retirement, _late_reopening, _late_release)[seed % 101 - 98]
+        profile = replace(_random_profile(random), **theme(random))
     else:
         profile = _themed(random)
     if seed % 7 == 6:
@@ -397,6 +398,20 @@ def _overtaken(random: Random) -> dict[str, Any]:
     }
 
 
+def _late_reopening(random: Random) -> dict[str, Any]:
+    """Return a theme in which a childless lock is recreated while a client is about to reopen it."""
+    return {
+        **_overtaken(random),
+        "clients": 1,
+        "workers": 1,
+        "kinds": [EXCLUSIVE],
+        "rounds": 2,
+        "legacy": 0,
+        "links": [(1.0, 0.0)],
+        "faults": [Fault("delete_counter", "grant", 1, 0), Fault("recreate_lock", "grant", 1, 10)],
+    }
+
+
 def _floors(random: Random) -> dict[str, Any]:
     """Return a theme in which floors are repeatedly computed while locks are created, rolled over and lost."""
     events = ("multi", random.choice((*_WRITE_EVENTS, "grant", "step")))
@@ -453,6 +468,29 @@ def _rebuilt(random: Random) -> dict[str, Any]:
             *_faults(random, ["adopt"], ("write", "claim", "grant"), 4, 5),
             *_faults(random, ("tidy", "delete_lock", "freeze_and_expire"), ("delete", "write", "grant"), 4, 8),
             *_faults(random, ["retire"], ("delete", "multi", "grant"), 10, 8),
+        ],
+    }
+
+
+def _early_retirement(random: Random) -> dict[str, Any]:
+    """Return a theme in which a lock from before the adoption keeps the floor below the lost ensemble's tokens."""
+    return {
+        **_rebuilt(random),
+        "retires": True,
+        "first_epoch": 20,
+        "ceiling": 1,
+        "rounds": 1,
+        "waits": 1.0,
+        "temporary": 1.0,
+        "long_hold_rate": 0.5,
+        "store_latency": 0.1,
+        "drop_rate": 0.5,  # the lost ensemble's holder must not leave a mark
+        "pause_rate": 0.0,
+        "faults": [
+            *[Fault("freeze", "grant", 1, 0)] * 2,
+            Fault("lose_ensemble", "grant", 1, 0),
+            Fault("adopt", "grant", 3, 0),
+            *[Fault("retire", "grant", 3, 30)] * 6,
         ],
     }
 
