@@ -1,13 +1,31 @@
-"""An awaitable that also supports ``async with``."""
+"""An awaitable that also supports ``async with``, and errors for the wrong kind of ``with`` statement."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Coroutine, Generator
 from types import TracebackType
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar
 
 T = TypeVar("T")
 C = TypeVar("C", contravariant=True)
+
+
+class _WrongStatement(TypeError, AttributeError):
+    """A TypeError, like Python's own. As an AttributeError, it keeps ``hasattr`` false."""
+
+
+class _Unsupported:
+    """Takes the place of ``__enter__`` or ``__aenter__``, and raises when a ``with`` statement looks it up."""
+
+    def __init__(self, advice: str) -> None:
+        self._advice = advice
+
+    def __get__(self, instance: object, owner: type) -> NoReturn:
+        raise _WrongStatement(f"this {owner.__name__} {self._advice}")
+
+
+BLOCKING_ONLY: Final = _Unsupported("is blocking: use `with`, or a lock from zkfence.aio for `async with`")
+ASYNC_ONLY: Final = _Unsupported("is from zkfence.aio: use `async with`, or its blocking counterpart in zkfence")
 
 
 class ExitFunction(Protocol[C]):
@@ -27,6 +45,8 @@ class Pending(Coroutine[Any, Any, T], Generic[T]):
         self._coroutine = coroutine
         self._exit = leave
         self._result: T
+
+    __enter__ = ASYNC_ONLY
 
     async def __aenter__(self) -> T:
         self._result = await self._coroutine

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from time import monotonic, sleep
 from types import TracebackType
 
+from .._awaitable import BLOCKING_ONLY
 from .._errors import LockCancelled
 from ._grant import Grant
 from ._leadership_base import POLL_INTERVAL, TERM_DELAY, Event, LeadershipBase, TermBase
@@ -38,6 +39,8 @@ class Term(TermBase[Grant]):
         about a tenth of the session timeout is left to finish.
         """
         return not _wait_until(self._has_ended, seconds)
+
+    __aenter__ = BLOCKING_ONLY
 
     def __enter__(self) -> Grant:
         return self.grant

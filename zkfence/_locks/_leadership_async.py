@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from time import monotonic
 from types import TracebackType
 
+from .._awaitable import ASYNC_ONLY
 from ._grant_async import Grant
 from ._leadership_base import POLL_INTERVAL, TERM_DELAY, Event, LeadershipBase, TermBase
 from ._lock_async import FencedLock, FencedSemaphore
@@ -63,6 +64,8 @@ class Term(TermBase[Grant]):
         about a tenth of the session timeout is left to finish.
         """
         return not await _wait_until(self._has_ended, seconds)
+
+    __enter__ = ASYNC_ONLY
 
     async def __aenter__(self) -> Grant:
         self._block = _cancelled_when(self._has_ended)

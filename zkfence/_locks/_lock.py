@@ -9,6 +9,7 @@ from typing import Any, Final, ParamSpec
 
 from zkfence_receivers._shared._durations import Duration, seconds
 
+from .._awaitable import BLOCKING_ONLY
 from .._contender import Contender
 from .._core._contenders import find_holder, list_contenders
 from .._core._kinds import EXCLUSIVE, READ
@@ -145,6 +146,8 @@ class _Lock(LockBase):
         if events is not None:
             events.gave_up(None)
         return None
+
+    __aenter__ = BLOCKING_ONLY
 
     def __enter__(self) -> Grant:
         grant = self.acquire()

@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 
 from zkfence_receivers._shared._durations import Duration, seconds
 
-from .._awaitable import Pending
+from .._awaitable import ASYNC_ONLY, Pending
 from .._contender import Contender
 from .._core._contenders import find_holder, list_contenders
 from .._core._kinds import EXCLUSIVE, READ
@@ -153,6 +153,8 @@ class _Lock(LockBase):
         if events is not None:
             events.gave_up(None)
         return None
+
+    __enter__ = ASYNC_ONLY
 
     async def __aenter__(self) -> Grant:
         grant = await self.acquire()

@@ -126,8 +126,8 @@ class MemoryZooKeeper:
                     ...  # others get the lock, and claim the report
                     report.write(b"late")  # raises StaleToken
 
-        The client detects the loss when the block exits or its own timer fires, which takes at least about half of its
-        session timeout.
+        The client detects the loss when the block exits, when it releases a lock, or when its own timer fires, which
+        takes at least about half of its session timeout.
         """
 
         session = self._session(client)

@@ -122,6 +122,7 @@ _WRITES: Final = {
     13: _Write((Fields.text, Fields.integer), Transaction.check, lambda _: b""),  # check
     15: _Write(_CREATE_FIELDS, Transaction.create, lambda created: text(created[0]) + _stat(created[1])),  # create2
 }
+_DELETE: Final = 2
 _MULTI: Final = 14
 _CREATE2: Final = 15
 _CREATE_CONTAINER: Final = 19  # in a transaction, its result has the type of create2
@@ -134,6 +135,11 @@ def write(kind: int, fields: Fields, transaction: Transaction) -> bytes:
         return _write_all(fields, transaction)
     write_type = _write_type(kind)
     return write_type.apply(transaction, write_type.read(fields))
+
+
+def is_deletion(kind: int, fields: Fields) -> bool:
+    """Return whether the request deletes a node, or is a transaction that starts with a deletion."""
+    return (fields.integer() if kind == _MULTI else kind) == _DELETE
 
 
 def _write_all(fields: Fields, transaction: Transaction) -> bytes:

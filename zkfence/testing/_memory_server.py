@@ -13,7 +13,7 @@ from typing import Final
 
 from kazoo.exceptions import NoNodeError, UnimplementedError, ZookeeperError
 
-from ._memory_requests import EXISTS, READS, Fields, buffer, text, texts, write
+from ._memory_requests import EXISTS, READS, Fields, buffer, is_deletion, text, texts, write
 from ._memory_tree import MemoryNode, Transaction, Watch, WatchEvent, initial_nodes
 
 _log: Final = logging.getLogger("zkfence.testing")
@@ -161,6 +161,7 @@ class MemoryConnection(asyncio.Protocol):
         self._server = server
         self._session: MemorySession | None = None
         self._unread = bytearray()
+        self._is_muted = False
         self.watches: set[tuple[Watch, str]] = set()
 
     # --- event loop callbacks ----------------------------------------------------------------------------------------
@@ -195,8 +196,8 @@ class MemoryConnection(asyncio.Protocol):
         self._send(_EVENT_XID, 0, _EVENT.pack(event.number, _STATE_CONNECTED) + text(path))
 
     def mute(self) -> None:
-        """Stop reading requests and sending events, but keep the connection open."""
-        self._transport.pause_reading()
+        """Stop responding and sending events, but keep the connection open until the client releases or closes."""
+        self._is_muted = True
         self.watches.clear()
 
     def close(self) -> None:
@@ -211,6 +212,10 @@ class MemoryConnection(asyncio.Protocol):
             return
         self._session.last_seen = asyncio.get_running_loop().time()
         xid, kind = message.unpack(_REQUEST)
+        if self._is_muted:
+            if kind == _CLOSE or is_deletion(kind, message):  # the caller would wait for its session timeout
+                self.close()
+            return
         try:
             response, code = self._respond(self._session, kind, message), 0
         except ZookeeperError as error:

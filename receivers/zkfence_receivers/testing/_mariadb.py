@@ -87,6 +87,11 @@ class LocalMariaDB(UnprivilegedServer):
         return f"mysql://{USER}:{self._password}@{self.host}:{port}/{database}?ssl_disabled=true"
 
     @property
+    def sqlalchemy_url(self) -> str:
+        """The URL for SQLAlchemy's ``create_engine``, with the PyMySQL driver."""
+        return self.url.replace("mysql://", "mysql+pymysql://", 1)
+
+    @property
     def password(self) -> str:
         """The password of the superuser, ``root``."""
         return self._password

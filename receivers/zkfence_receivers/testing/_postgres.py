@@ -100,6 +100,11 @@ class LocalPostgres(UnprivilegedServer):
         return f"host={self.host} port={port} user={USER} password={self._password} dbname={DATABASE}"
 
     @property
+    def sqlalchemy_url(self) -> str:
+        """The URL for SQLAlchemy's ``create_engine`` and ``create_async_engine``, with the psycopg driver."""
+        return f"postgresql+psycopg://{USER}:{self._password}@{self.host}:{self.port}/{DATABASE}"
+
+    @property
     def password(self) -> str:
         """The password of the superuser, ``postgres``."""
         return self._password
