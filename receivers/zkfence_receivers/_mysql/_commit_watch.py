@@ -21,6 +21,7 @@ _CANNOT_COMMIT: Final = re.compile(
 class CommitWatch:
     def __init__(self) -> None:
         self.may_have_committed = False
+        self.is_idle = False  # the user's block is open, and not waiting for the server
 
     @contextlib.contextmanager
     def watching(self, connection: Any) -> Iterator[None]:
@@ -29,8 +30,10 @@ class CommitWatch:
         for name in _METHODS:
             setattr(connection, name, partial(self._call, name, getattr(connection, name)))
         try:
+            self.is_idle = True
             yield
         finally:
+            self.is_idle = False
             for name in _METHODS:
                 vars(connection).pop(name, None)
             vars(connection).update(own)
@@ -39,4 +42,8 @@ class CommitWatch:
         sql = arguments[0] if name == "query" and arguments else ""
         if not _CANNOT_COMMIT.fullmatch(sql if isinstance(sql, str) else str(sql, "latin-1")):
             self.may_have_committed = True
-        return method(*arguments, **options)
+        was_idle, self.is_idle = self.is_idle, False
+        try:
+            return method(*arguments, **options)
+        finally:
+            self.is_idle = was_idle

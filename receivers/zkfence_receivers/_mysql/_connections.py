@@ -310,13 +310,14 @@ class MySQLSessionPool:
 
         After any exception other than `ReceiverError`, the session is closed, because a response may be pending.
         """
-        with self.limit.slot(resources):
+        with self.limit.slot(resources) as slot:
             session, usable = self._take(for_users), False
             try:
                 if session.opened <= max(self._discarded, time.monotonic() - LIFETIME):
                     session.close()
                 if session.for_users != for_users:
                     session.convert(for_users=for_users)
+                slot.is_idle = lambda: session.watch.is_idle
                 yield session
                 usable = True
             except Exception as error:

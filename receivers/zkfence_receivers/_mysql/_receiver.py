@@ -10,7 +10,7 @@ from typing import Any, Literal, TypeVar, overload
 from .._health import trial_block
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration
-from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
+from .._sql._connection_limit import ConnectionLimit
 from .._sql._job import Grants, Job
 from .._sql._orm import OWN_LEVEL, DjangoConnection, Joined, SqlAlchemySession, orm_block, watch_orms
 from .._sql._protection import ProtectedTable
@@ -42,7 +42,8 @@ class MySQLReceiver(Receiver):
     The password can come from the ``MYSQL_PWD`` environment variable.
 
     The receiver opens at most ``max_connections`` (10) and reuses them; a request waits up to ``lock_timeout`` for one.
-    A request inside a ``transaction()`` block may exceed the limit. A forked child opens its own connections.
+    The default rises, up to 40, while requests wait and all open blocks are idle in the client. A request inside a
+    ``transaction()`` block may exceed the limit. A forked child opens its own connections.
 
     Each request is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates a
     transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be longer, for a
@@ -79,7 +80,7 @@ class MySQLReceiver(Receiver):
             )
         settings = MySQLSettings.of(lock_timeout, idle_timeout, durability)
         self._connect = connection_factory(database) if isinstance(database, str) else database
-        limit = ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, settings.lock_timeout)
+        limit = ConnectionLimit(max_connections, settings.lock_timeout)
         self._sessions = MySQLSessionPool(self._connect, settings, limit)
         self._requests = MySQLProtocol(self._sessions, settings)
         self._transactions = TransactionRunner(self._sessions, settings, self._requests)

@@ -19,7 +19,7 @@ from psycopg_pool import ConnectionPool
 
 from .._fork import register_fork_hook
 from .._shared._secrets import Renewable
-from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
+from .._sql._connection_limit import ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
@@ -244,10 +244,10 @@ def connections_of(database: DatabaseArg | Renewable[str], limit: int, settings:
 def limit_of(database: object, max_connections: int | None, timeout: float) -> ConnectionLimit:
     """Return the connection limit, which is enforced only for connections that the receiver opens."""
     if isinstance(database, str | Renewable):
-        return ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, timeout)
+        return ConnectionLimit(max_connections, timeout)
     if max_connections is not None:
         raise ValueError("max_connections requires a connection string; limit your own pool with its max_size")
-    return ConnectionLimit(DEFAULT_LIMIT, timeout, enforced=False)
+    return ConnectionLimit(None, timeout, enforced=False)
 
 
 def check_conninfo(conninfo: str) -> str:

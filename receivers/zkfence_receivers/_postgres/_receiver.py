@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from .._health import trial_block
 from .._receiver import Handle, Receiver, Reply, Request, Reset
@@ -44,7 +45,8 @@ class PostgresReceiver(Receiver):
             connection.execute("UPDATE …")
 
     With a connection string, the receiver opens up to ``max_connections`` (default 10) and reuses them. Further
-    requests wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. A forked child opens its own connections.
+    requests wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. The default rises, up to 40, while
+    requests wait and all open blocks are idle in the client. A forked child opens its own connections.
     Connections are replaced after five minutes, or if they are read-only, and a block's role is reset when it ends.
 
     If you pass a pool or a connection, create it after any fork and close it yourself. Its settings (autocommit, row
@@ -265,13 +267,14 @@ class PostgresReceiver(Receiver):
         self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> Generator[Connection, None, None]:
         protocol, source, resources = self._protocol, self._connections, [request.resource for request in requests]
-        with self._limit.slot(resources, counted=joined is None):
+        with self._limit.slot(resources, counted=joined is None) as slot:
             runner = JoinedConnection(joined, source, protocol.settings) if joined else BorrowedConnection(source)
             try:
                 block = drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = runner.get()
                 lent = runner.lend(connection)
                 opened = OpenBlock(resources, lent)
+                slot.is_idle = lambda: joined is None and status_of(connection) is TransactionStatus.INTRANS
                 try:
                     with opened, orm_write_guard(block.resource), block_mode(lent, connection):
                         yield lent

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
+import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -13,7 +15,10 @@ from typing import Final
 from .._fork import register_fork_hook
 from ..words import StoreBusy
 
-DEFAULT_LIMIT: Final = 10
+_DEFAULT_LIMIT: Final = 10
+_CEILING: Final = 40  # for the default limit; two processes stay below PostgreSQL's default of 100 connections
+_CHECK_INTERVAL: Final = 0.1  # seconds
+_IDLE_CHECKS: Final = 5  # counting checks instead of time ignores pauses of the whole process
 # Requests for one resource run one at a time in the database, so more connections would only wait for its mark.
 _PER_RESOURCE: Final = 3
 
@@ -22,6 +27,10 @@ class _Slot:
     def __init__(self, resources: Collection[str]) -> None:
         self.resources = resources
         self.in_use = False
+        self.outer: _Slot | None = None
+        self.nested: set[_Slot] = set()
+        # A block replaces this with a function that returns whether it is open and not waiting for the server.
+        self.is_idle: Callable[[], bool] = lambda: False
 
 
 _current: Final[ContextVar[weakref.ref[_Slot] | None]] = ContextVar("zkfence_slot", default=None)
@@ -32,14 +41,18 @@ class ConnectionLimit:
 
     A request that is nested in another request, even of a different receiver, never waits. Waiting could deadlock,
     because the outer request may hold the last slot or a contended mark. A request keeps its slot when it reconnects.
+
+    Waiting threads can also deadlock with the open blocks, if those need a thread of the same pool to continue, as in
+    a FastAPI dependency. The default limit therefore rises while blocking requests wait and every block stays idle in
+    the client. It falls back once nothing waits. A slow server never raises it.
     """
 
-    def __init__(self, limit: int, timeout: float, *, enforced: bool = True) -> None:
+    def __init__(self, limit: int | None, timeout: float, *, enforced: bool = True) -> None:
         """Waiters raise `StoreBusy` after ``timeout`` seconds. If ``enforced`` is false, requests never wait."""
-        if type(limit) is not int or limit < 1:
+        if limit is not None and (type(limit) is not int or limit < 1):
             raise ValueError(f"max_connections must be an integer of at least 1, got {limit!r}")
-        self.limit = limit
-        self._per_resource = max(1, min(_PER_RESOURCE, limit - 1))
+        self._normal, self._ceiling = limit or _DEFAULT_LIMIT, limit or _CEILING
+        self._per_resource = max(1, min(_PER_RESOURCE, self._normal - 1))
         self._timeout = timeout
         self._enforced = enforced
         self.reset_after_fork()
@@ -49,9 +62,11 @@ class ConnectionLimit:
         self._lock = threading.RLock()  # a signal handler or a finalizer may make a request
         self._taken: weakref.WeakSet[_Slot] = weakref.WeakSet()  # weak, in case a signal interrupts the release
         self._waiting: dict[_Slot, Callable[[], object]] = {}
+        self.limit = self._normal
+        self._idle_checks, self._checked = 0, -math.inf
 
     @contextmanager
-    def slot(self, resources: Collection[str] = (), *, counted: bool = True) -> Iterator[None]:
+    def slot(self, resources: Collection[str] = (), *, counted: bool = True) -> Iterator[_Slot]:
         """Hold a slot for a request that locks the marks of ``resources``.
 
         Pass ``counted=False`` for the user's own connection. That takes no slot, but nested requests still do not wait.
@@ -61,9 +76,13 @@ class ConnectionLimit:
             if not self._enter(slot, counted):
                 ready = threading.Event()
                 self._queue(slot, ready.set)
-                if not ready.wait(self._timeout):
-                    raise self._busy(resources)
-            yield
+                deadline = time.monotonic() + self._timeout
+                interval = _CHECK_INTERVAL * (1 + len(self._waiting) // _CEILING)  # keeps a long queue cheap
+                while not ready.wait(min(interval, deadline - time.monotonic())):
+                    if time.monotonic() >= deadline:
+                        raise self._busy(resources)
+                    self._grow_if_starved()
+            yield slot
         finally:
             self._leave(slot)
 
@@ -86,6 +105,8 @@ class ConnectionLimit:
     def _enter(self, slot: _Slot, counted: bool) -> bool:
         """Return whether the request may start now. This keeps FIFO order, as freed slots go to waiters first."""
         if (reference := _current.get()) and (outer := reference()) and outer.in_use:
+            slot.outer = outer
+            outer.nested.add(slot)
             return True
         # A flag marks the end of the request. Resetting the context variable would miss tasks that copied the context.
         slot.in_use = True
@@ -110,10 +131,31 @@ class ConnectionLimit:
 
     def _leave(self, slot: _Slot) -> None:
         slot.in_use = False
+        if slot.outer is not None:
+            slot.outer.nested.discard(slot)
         with self._lock:
             self._waiting.pop(slot, None)
-            self._taken.discard(slot)
+            if slot in self._taken:
+                self._taken.discard(slot)
+                self._idle_checks = 0
+            if not self._waiting:
+                self.limit = self._normal
             self._wake_waiters()
+
+    def _grow_if_starved(self) -> None:
+        """Raise the limit if no slot was freed during several checks, and none of them found a request in progress."""
+        with self._lock:
+            if (now := time.monotonic()) < self._checked + _CHECK_INTERVAL:
+                return
+            taken = set(self._taken)
+            idle = {slot for slot in taken if all(each.is_idle() for each in (slot, *slot.nested))}
+            locked = {name for slot in idle for name in slot.resources}
+            # A request for a mark that an idle block has locked waits for that block, not for the server.
+            starved = len(taken) >= self.limit and not any(locked.isdisjoint(slot.resources) for slot in taken - idle)
+            self._idle_checks, self._checked = self._idle_checks + 1 if starved else 0, now
+            if self._idle_checks >= _IDLE_CHECKS:
+                self._idle_checks, self.limit = 0, min(len(taken) + self._normal, self._ceiling)
+                self._wake_waiters()
 
     def _wake_waiters(self) -> None:
         for slot in list(self._waiting):
