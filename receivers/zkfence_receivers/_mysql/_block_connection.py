@@ -21,8 +21,8 @@ class BlockConnection:
     write into the transaction of whichever block reuses the connection.
     """
 
-    def __init__(self, connection: Any) -> None:
-        vars(self).update(_driver=connection, _calling=threading.RLock(), _ended=False)
+    def __init__(self, connection: Any, traced: Any) -> None:
+        vars(self).update(_driver=connection, _traced=traced, _calling=threading.RLock(), _ended=False)
 
     def _end(self) -> None:
         """Reject further calls, and wait for a call that another thread has in flight."""
@@ -31,7 +31,7 @@ class BlockConnection:
             pass
 
     def cursor(self, *arguments: Any, **options: Any) -> Any:
-        cursor = self._call("cursor", self._driver.cursor, *arguments, **options)
+        cursor = self._call("cursor", self._traced.cursor, *arguments, **options)
         cursor.connection = self
         return cursor
 

@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import math
 import select
+import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -19,6 +20,7 @@ from pymysql.cursors import Cursor
 from .._fork import register_fork_hook
 from .._sql._connection_limit import ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
+from .._sql._open_blocks import unwrapped
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 from ._commit_watch import CommitWatch
 from ._errors import driver_error, is_from_driver, is_lost, is_retryable, is_unusable_server, read_only
@@ -56,6 +58,7 @@ class MySQLSession:
         self._settings = settings
         self.for_users = for_users
         self._connection: Connection | None = None
+        self.traced: Any = None  # the connection as its factory returned it, which may be a tracer's proxy
         self.named_locks: list[str] | None = None
         self.watch = CommitWatch()
         self.server = ""  # where this connection's transactions run
@@ -136,8 +139,9 @@ class MySQLSession:
 
     def _execute(self, statement: str, parameters: tuple[object, ...] | None = None) -> Cursor:
         connection: Any = self.connection
-        # Use PyMySQL's default cursor, even if the user configured another cursor class.
-        cursor = Cursor(connection) if isinstance(connection, pymysql.Connection) else connection.cursor()
+        # Use the driver's plain cursor, even if the user configured another class, such as DictCursor.
+        is_pymysql = isinstance(connection, pymysql.connections.Connection)
+        cursor: Cursor = Cursor(connection) if is_pymysql else sys.modules["MySQLdb.cursors"].Cursor(connection)
         try:
             cursor.execute(statement, parameters)
         except Exception as error:
@@ -228,7 +232,8 @@ class MySQLSession:
         self.close()
         self.opened = time.monotonic()
         try:
-            self._connection = self._connect()
+            self.traced = self._connect()
+            self._connection = unwrapped(self.traced)
             self._prepare(self._connection)
         except BaseException as error:
             self.close()

@@ -51,7 +51,7 @@ class TransactionRunner:
         with borrowed as session:
             opener = BlockOpener(session, self._settings, self._requests.cache, block, isolation)
             marks = self._requests.retry(block.resource, opener.run)
-            lent: Any = BlockConnection(session.connection)
+            lent: Any = BlockConnection(session.connection, session.traced)
             opened = OpenBlock(resources, session.connection if joined else lent)
             try:
                 with opened, orm_write_guard(block.resource), session.watch.watching(session.connection):

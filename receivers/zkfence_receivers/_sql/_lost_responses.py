@@ -26,6 +26,7 @@ from ..words import (
     ZkfenceError,
 )
 from ..words._stamp import is_numbered
+from ._after_commit import report_commit
 
 _MAX_ATTEMPTS: Final = 3  # per request; only a lost response causes a retry
 
@@ -170,11 +171,13 @@ def annotate_outcome(error: Exception) -> Generator[None, None, None]:
     """
     try:
         yield
-    except (TransactionEnded, OutcomeUnknown) as outcome:
-        if isinstance(outcome, OutcomeUnknown) or outcome.committed:
-            if isinstance(error, RetryableError):
-                raise outcome from error
-            error.add_note(str(outcome))
+    except TransactionEnded as ended:
+        if ended.committed:
+            report_commit(error, ended)
+    except OutcomeUnknown as unknown:
+        if isinstance(error, RetryableError):
+            raise unknown from error
+        error.add_note(str(unknown))
 
 
 def connection_lost(resource: str, lost: ConnectionLost, advice: str = "") -> StoreFailed:

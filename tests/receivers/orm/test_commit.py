@@ -241,7 +241,7 @@ def test_broken_idle_connection_is_replaced(db, orm):
 
 
 @only(Django, *SESSIONS)
-def test_after_commit_hook_can_start_transaction_and_its_errors_propagate(db, orm, open_orm):
+def test_after_commit_hook_can_start_transaction_and_its_database_errors_report_the_commit(db, orm, open_orm):
     grant = Grant(7)
     handle, blocking = orm.claim(grant), db.store.claim("r", grant)
     other = orm if type(orm) is Django else open_orm(kind=SyncSession)
@@ -254,9 +254,11 @@ def test_after_commit_hook_can_start_transaction_and_its_errors_propagate(db, or
         other.add(4)
 
     errors = (sqlalchemy.exc.OperationalError, django.db.OperationalError)
-    with pytest.raises(errors), orm.block(handle):
+    with pytest.raises(TransactionEnded) as caught, orm.block(handle):
         orm.add(2)
         orm.after_commit(hook)
+    assert caught.value.committed
+    assert isinstance(caught.value.__cause__, errors)
     other.end("close")
     with orm.block(handle):
         orm.add(5)

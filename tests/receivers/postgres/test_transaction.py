@@ -199,11 +199,13 @@ def test_suppressed_error_after_manual_commit_reports_outcome(bench: Bench, endi
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK", "SELECT 1"])
 def test_error_after_manual_commit_notes_partial_commit(bench: Bench, end: str, fail: Change) -> None:
     handle = bench.open().claim("r", Grant(7))
-    with pytest.raises((LookupError, errors.DivisionByZero)) as caught, handle.transaction() as conn:
+    replaced = end == "COMMIT" and fail is divide_by_zero  # a retry list could match the driver's error
+    expected = TransactionEnded if replaced else (LookupError, errors.DivisionByZero)
+    with pytest.raises(expected) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
         conn.execute(end)
         fail(conn)
-    notes = "".join(getattr(caught.value, "__notes__", []))
+    notes = str(caught.value) if replaced else "".join(getattr(caught.value, "__notes__", []))
     assert ("statements are committed" in notes) is (end == "COMMIT")
     assert bool(notes) is (end == "COMMIT")
     assert bench.rows == ([1] if end == "COMMIT" else [])

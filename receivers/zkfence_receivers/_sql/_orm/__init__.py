@@ -9,6 +9,7 @@ commits on exit. This package contains everything that is specific to an ORM.
 - ``_sqlalchemy_objects``, ``_django_objects``: check objects that were loaded before the block.
 - ``_sqlalchemy_history``: records when and how an object was loaded.
 - ``_sqlalchemy_compare``: compares an object with its row.
+- ``_hooks``: turns the process-wide hooks off, and keeps their failures out of other code.
 - ``_write_guard``: detects writes on other connections.
 """
 

@@ -10,8 +10,10 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from ...words import ReceiverError, TransactionEnded
+from .._after_commit import report_commit
 from .._job import Job
 from .._open_blocks import unwrapped
+from ._hooks import Hooks
 from ._write_guard import Guard
 
 WRONG_DRIVER: Final = (
@@ -51,12 +53,16 @@ class OrmBlock(ABC):
     connection can return to a pool or an after-commit hook runs.
     """
 
+    _hooks: Hooks
+    _needs_hooks = True
+
     def __init__(self, job: Job) -> None:
         self.job = job
         self._guard = Guard(job.resource, strict=True)
         self._joined = Joined(None)
         self._fence: contextlib.AbstractContextManager[object] | None = None
         self._exiting = False
+        self._committed = False  # the whole block, as opposed to a commit inside it
         self._fence_error: BaseException | None = None  # such as StaleToken; replaces the block's own error
 
     @contextlib.contextmanager
@@ -66,22 +72,30 @@ class OrmBlock(ABC):
             with self._guard, contextlib.ExitStack() as listeners:
                 self.job.check()
                 self._joined = self._begin()
+                self._check_hooks()
                 opened = fence(self._joined)
                 opened.__enter__()
                 self._fence = opened
                 self._watch(listeners)
                 yield
                 self._check_not_ended()
+                self._check_hooks()
                 self._exiting = True
                 self._commit()
         except BaseException as error:
             ended = self._guard.ended
-            if isinstance(ended, TransactionEnded) and ended.committed and ended is not error:
-                error.add_note(str(ended))
             self._abort_fence(error)
             self._discard()
             if self._fence_error is not None and isinstance(error, Exception):
                 raise self._fence_error from self._fence_error.__cause__
+            if self._committed:
+                message = f"{self.job.resource!r}: the block was committed, so do not repeat it. A later step, such as "
+                message += f"a commit hook, raised {type(error).__name__}"
+                ended = TransactionEnded(self.job.resource, committed=True, message=message)
+            if not (isinstance(ended, TransactionEnded) and ended.committed):
+                self._hooks.explain(self.job.resource, error)
+            elif ended is not error:
+                report_commit(error, ended)
             raise
 
     @abstractmethod
@@ -104,6 +118,10 @@ class OrmBlock(ABC):
     def _discard(self) -> None:
         """Roll back uncommitted changes, and leave the session ready for the next block."""
 
+    def _check_hooks(self) -> None:
+        if self._needs_hooks:
+            self._hooks.require(self.job.resource)
+
     def _check_not_ended(self, *_: object) -> None:
         if self._guard.ended is not None:
             raise self._guard.ended
@@ -119,6 +137,7 @@ class OrmBlock(ABC):
             self._guard.ended = error
             raise
         if self._exiting:
+            self._committed = self._joined.commits
             self._guard.stop()
         else:
             self._guard.ended = TransactionEnded(self.job.resource, committed=True)

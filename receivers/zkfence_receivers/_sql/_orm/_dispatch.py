@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from .._job import Job
 from .._open_blocks import OpenBlock, open_block_on, unwrapped
 from ._block import Fence, Joined, OrmBlock
+from ._hooks import DJANGO, SQLALCHEMY, enabled
 from ._write_guard import Guard
 
 
@@ -47,12 +48,22 @@ def watch_orms() -> None:
 
     Call this early and repeatedly: objects are loaded before their block, and an ORM may be imported at any time.
     """
-    if "sqlalchemy" in sys.modules:
-        from . import _sqlalchemy  # noqa: F401  # installs its listeners once, on import
-    if "django.db.models" in sys.modules:
-        from ._django import watch_connections
+    if "sqlalchemy" in sys.modules and enabled() and not SQLALCHEMY.failure:
+        _watch_sqlalchemy()
+    if "django.db.models" in sys.modules and enabled() and not DJANGO.failure:
+        _watch_django()
 
-        watch_connections()
+
+@SQLALCHEMY.contained
+def _watch_sqlalchemy() -> None:
+    from . import _sqlalchemy  # noqa: F401  # installs its listeners once, on import
+
+
+@DJANGO.contained
+def _watch_django() -> None:
+    from ._django import watch_connections
+
+    watch_connections()
 
 
 def orm_write_guard(resource: str) -> Guard:

@@ -17,14 +17,14 @@ from .._job import Job
 from .._open_blocks import unwrapped
 from ._block import Joined, OrmBlock
 from ._django_objects import SavedObjects, SnapshotHook, blocks
+from ._hooks import DJANGO, enabled
 from ._write_guard import NESTED, current_guard
 
 _TEST_PREFIX: Final = "test_"  # the only sign that Django's test runner has switched databases
 
 
 def _check_statement(execute: Callable[..., Any], statement: Any, parameters: Any, many: bool, context: Any) -> Any:
-    guard, connection = current_guard(), context["connection"]
-    if guard is not None and not connection.settings_dict.get("ZKFENCE_UNFENCED"):
+    if (guard := current_guard()) and not (connection := context["connection"]).settings_dict.get("ZKFENCE_UNFENCED"):
         guard.check(
             connection.connection,
             statement,
@@ -34,12 +34,14 @@ def _check_statement(execute: Callable[..., Any], statement: Any, parameters: An
     return execute(statement, parameters, many, context)
 
 
+@DJANGO.contained
 def _watch_connection(connection: Any, **_: object) -> None:
     if _check_statement not in connection.execute_wrappers:
         connection.execute_wrappers.insert(0, _check_statement)  # prepend, because execute_wrapper() pops the last
 
 
-connection_created.connect(_watch_connection)
+if enabled():
+    connection_created.connect(_watch_connection)
 
 
 def watch_connections() -> None:
@@ -50,6 +52,8 @@ def watch_connections() -> None:
 
 
 class DjangoBlock(OrmBlock):
+    _hooks = DJANGO
+
     def __init__(self, job: Job, alias: str, database: Callable[[], str] | None) -> None:
         super().__init__(job)
         self._database = database
@@ -75,8 +79,9 @@ class DjangoBlock(OrmBlock):
         atomic = transaction.atomic(using=self._connection.alias)
         try:
             atomic.__enter__()
-        except Error:  # MySQL closes a connection that was idle for hours, for example while waiting for a lock
+        except Error as error:  # MySQL closes a connection that was idle for hours, for example waiting for a lock
             self._connection.close()
+            atomic.__exit__(type(error), error, None)  # query caches count the blocks that were entered
             atomic.__enter__()
         self._atomic = atomic
         return Joined(self._connection.connection)
@@ -109,15 +114,38 @@ class DjangoBlock(OrmBlock):
                 message=f"{resource!r}: the block was rolled back, because it called set_rollback(True), closed its "
                 "connection or continued after a database error. Wrap statements that may fail in atomic()",
             )
-        # Defer the hooks: Django drops them after a lost response, and hook errors would look like commit errors.
-        hooks, connection.run_on_commit = connection.run_on_commit, []
+        hooks = sorted(connection.run_on_commit, key=lambda hook: not isinstance(hook[1], SnapshotHook))
+        connection.run_on_commit = []
+        run_hooks, errors = connection.run_and_clear_commit_hooks, []
+
+        def finish(autocommit: bool) -> None:
+            del connection.commit, connection.set_autocommit
+            try:
+                self._close() if self._joined.lost else connection.set_autocommit(autocommit)
+            except Error:
+                self._close()
+            connection.run_on_commit = hooks
+            try:
+                run_hooks()
+            except Exception as error:  # a library that wraps atomic() would take it for a failed commit
+                errors.append(error)
+
         with connection.wrap_database_errors:
             self._commit_fence()
-        self._leave_atomic(None)
-        connection.run_on_commit = sorted(hooks, key=lambda hook: not isinstance(hook[1], SnapshotHook))
-        connection.run_and_clear_commit_hooks()
+        # Libraries that wrap atomic() expect the hooks to run inside its exit. Take over its two steps on this
+        # connection, because Django would send another COMMIT, and drop the hooks if the connection has been lost.
+        connection.commit, connection.set_autocommit = lambda: None, finish
+        try:
+            self._leave_atomic(None)
+        finally:
+            if "commit" in vars(connection):  # atomic() took other steps than expected
+                finish(True)
+        if errors:
+            raise errors.pop()
 
     def _discard(self) -> None:
+        if self._joined.lost and self._atomic is not None:
+            self._close()
         self._leave_atomic(Error())
 
     def _leave_atomic(self, error: Exception | None) -> None:
@@ -126,8 +154,6 @@ class DjangoBlock(OrmBlock):
         if atomic is None:
             return
         blocks.pop(self._connection, None)  # remove it before running hooks, which may open another block
-        if self._joined.lost:
-            self._close()
         try:
             atomic.__exit__(error and type(error), error, None)
         except Error:

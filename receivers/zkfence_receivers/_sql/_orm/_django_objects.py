@@ -8,22 +8,23 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import inspect
+import itertools
 import json
 import pickle
 import time
 import warnings
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any, Final
 
 from django.db import connections, models
-from django.db.models.fields.related_descriptors import ForwardOneToOneDescriptor
-from django.db.models.query import ModelIterable, RawModelIterable
 from django.db.models.signals import post_init, post_save, pre_save
 
 from .._job import Job
 from ._block import same_value, stale_object
+from ._hooks import DJANGO, enabled
 
 blocks: Final[dict[Any, SavedObjects]] = {}  # open blocks, keyed by Django connection
 _MUTABLE: Final = frozenset({dict, list})
@@ -80,16 +81,17 @@ def _record(instance: Any, names: Collection[str] | None, now: _Snapshot) -> Non
         instance._state.zkfence = _Snapshot(before.values | updated, before.time)
 
 
+@DJANGO.contained
 def _after_load(instance: Any, names: Collection[str] | None = None, **_: object) -> None:
     _record(instance, names, _Snapshot(_values(instance), _queried_at.get() or time.monotonic()))
 
 
-def _with_query_time(plain_iter: Callable[[Any], Iterator[Any]]) -> Callable[[Any], Iterator[Any]]:
+def _with_query_time(plain_iter: Callable[..., Iterator[Any]]) -> Callable[..., Iterator[Any]]:
     """Timestamp instances with the start of their query, because ``iterator()`` may build them much later."""
 
     @functools.wraps(plain_iter)
-    def iterate(self: Any) -> Iterator[Any]:
-        instances, began = plain_iter(self), time.monotonic()
+    def iterate(*args: Any, **options: Any) -> Iterator[Any]:
+        began, instances = time.monotonic(), iter(plain_iter(*args, **options))
         while True:
             outer = _queried_at.set(began)
             try:
@@ -108,6 +110,7 @@ def _before_save(instance: Any, using: str, update_fields: Collection[str] | Non
         block.check([instance], update_fields)
 
 
+@DJANGO.contained
 def _after_save(instance: Any, using: str, update_fields: Collection[str] | None, **_: object) -> None:
     if block := _block_on(using):
         block.note_saved(instance, update_fields)
@@ -140,7 +143,7 @@ class SavedObjects:
 
     def snapshot_on_commit(self, instance: Any, names: Collection[str] | None) -> None:
         self._connection.on_commit(
-            SnapshotHook(_record, instance, names, _Snapshot(_values(instance), time.monotonic()))
+            SnapshotHook(DJANGO.contained(_record), instance, names, _Snapshot(_values(instance), time.monotonic()))
         )
 
     def check(self, instances: Sequence[Any], names: Collection[str] | None) -> None:
@@ -178,7 +181,10 @@ class SavedObjects:
         primary = getattr(model._meta, "pk_fields", [model._meta.pk])
         names = list({field.attname for fields in (primary, *written.values()) for field in fields})
         query = model._base_manager.filter(pk__in=[each.pk for each in written]).values_list(*names).query
-        found = [dict(zip(names, row, strict=True)) for row in query.get_compiler(connection=connection).results_iter()]
+        compiler = query.get_compiler(connection=connection)
+        with connection.cursor() as cursor:  # bypass query caches, which patch the compiler's execute_sql()
+            cursor.execute(*compiler.as_sql())
+            found = [dict(zip(names, row, strict=True)) for row in compiler.results_iter([cursor.fetchall()])]
         rows = {tuple(row[field.attname] for field in primary): row for row in found}
         conflicts = {}
         for instance, fields in written.items():
@@ -216,57 +222,104 @@ def _as_stored(field: Any, value: Any) -> object:
     return value
 
 
-def _observe_methods_without_signals() -> None:
+def _with_snapshot(plain_refresh: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(plain_refresh)
+    def refresh_from_db(self: Any, *args: Any, **options: Any) -> Any:
+        args = tuple(map(_reiterable, args))
+        options = {name: _reiterable(value) for name, value in options.items()}
+        result = plain_refresh(self, *args, **options)
+        _after_refresh(self, *args, **options)
+        return result
+
+    return refresh_from_db
+
+
+def _reiterable(value: object) -> object:
+    return list(value) if isinstance(value, Iterator) else value
+
+
+@DJANGO.contained
+def _after_refresh(instance: Any, using: object = None, fields: Any = None, *_: object, **__: object) -> None:
+    _after_load(instance, fields)
+    if instance._state.db and (block := _block_on(instance._state.db)):
+        block.snapshot_on_commit(instance, fields)  # override the commit hook of an earlier save
+
+
+def _captures(method: Any, plain: object, depth: int = 8) -> bool:
+    """Return whether ``method`` is ``plain``, or a closure around it."""
+    for cell in (depth and getattr(method, "__closure__", None)) or ():
+        with contextlib.suppress(ValueError):  # the cell is empty
+            if inspect.isfunction(inner := cell.cell_contents) and _captures(inner, plain, depth - 1):
+                return True
+    return method is plain
+
+
+def _with_subclasses(model: type) -> set[Any]:
+    return {model}.union(*map(_with_subclasses, model.__subclasses__()))
+
+
+@DJANGO.contained
+def _after_bulk_write(query: Any, instances: Sequence[Any], written: Iterable[Any]) -> None:
+    for instance, names in zip(instances, written, strict=False):
+        _after_save(instance, query.db, names)
+
+
+def _check_bulk_write(query: Any, instances: Sequence[Any], names: Collection[str]) -> None:
+    if blocks and names:
+        query._for_write = True
+        if block := _block_on(query.db):
+            block.check(instances, names)
+
+
+@DJANGO.contained
+def _share_snapshot(descriptor: Any, parent: Any, instance: Any, *_: object, **__: object) -> None:
+    if descriptor.field.remote_field.parent_link:  # the parent is built from the child's values, without a query
+        parent._state.zkfence = _loaded(instance)
+
+
+@DJANGO.contained
+def _install() -> None:
+    from django.db.models.fields.related_descriptors import ForwardOneToOneDescriptor
+    from django.db.models.query import ModelIterable, RawModelIterable
+
     plain_refresh, plain_bulk_update = models.Model.refresh_from_db, models.QuerySet.bulk_update
     plain_bulk_create, plain_get_object = models.QuerySet.bulk_create, ForwardOneToOneDescriptor.get_object
-
-    @functools.wraps(plain_refresh)
-    def refresh_from_db(self: Any, using: str | None = None, fields: Any = None, *args: Any, **options: Any) -> None:
-        fields = None if fields is None else list(fields)
-        plain_refresh(self, using, fields, *args, **options)
-        _after_load(self, fields)
-        if self._state.db and (block := _block_on(self._state.db)):
-            block.snapshot_on_commit(self, fields)  # override the commit hook of an earlier save
 
     @functools.wraps(plain_bulk_update)
     def bulk_update(self: Any, objs: Any, fields: Any, *args: Any, **options: Any) -> Any:
         objs, fields = tuple(objs), list(fields or ())
-        self._for_write = True
-        if block := _block_on(self.db):
-            block.check(objs, fields)
+        _check_bulk_write(self, objs, fields)
         count = plain_bulk_update(self, objs, fields, *args, **options)
-        for instance in objs:
-            _after_save(instance, self.db, fields)
+        _after_bulk_write(self, objs, itertools.repeat(fields))
         return count
 
     @functools.wraps(plain_bulk_create)
     def bulk_create(self: Any, objs: Any, *args: Any, **options: Any) -> Any:
         objs, updated = list(objs or ()), options.get("update_fields") or ()
-        self._for_write = True
-        if updated and (block := _block_on(self.db)):
-            block.check(objs, updated)
+        _check_bulk_write(self, objs, updated)
         written = [None if each._state.adding else updated for each in objs]
         created = plain_bulk_create(self, objs, *args, **options)
-        for instance, names in zip(objs, written, strict=True):
-            _after_save(instance, self.db, names)
+        _after_bulk_write(self, objs, written)
         return created
 
     @functools.wraps(plain_get_object)
-    def get_object(self: Any, instance: Any) -> Any:
-        parent = plain_get_object(self, instance)
-        if self.field.remote_field.parent_link:  # the parent is built from the child's values, without a query
-            parent._state.zkfence = _loaded(instance)
+    def get_object(self: Any, *args: Any, **options: Any) -> Any:
+        parent = plain_get_object(self, *args, **options)
+        _share_snapshot(self, parent, *args, **options)
         return parent
 
     for iterable in (ModelIterable, RawModelIterable):
         iterable.__iter__ = _with_query_time(iterable.__iter__)
     ForwardOneToOneDescriptor.get_object = get_object
-    models.Model.refresh_from_db = refresh_from_db
+    for model in _with_subclasses(models.Model):  # FieldTracker and others call the method that they saw on import
+        if _captures(vars(model).get("refresh_from_db"), plain_refresh):
+            model.refresh_from_db = _with_snapshot(model.refresh_from_db)
     models.QuerySet.bulk_update = bulk_update
     models.QuerySet.bulk_create = bulk_create
+    post_init.connect(_after_load)
+    post_save.connect(_after_save)
+    pre_save.connect(_before_save)
 
 
-post_init.connect(_after_load)
-post_save.connect(_after_save)
-pre_save.connect(_before_save)
-_observe_methods_without_signals()
+if enabled():
+    _install()

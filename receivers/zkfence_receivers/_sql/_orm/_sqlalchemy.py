@@ -11,11 +11,12 @@ from weakref import WeakKeyDictionary
 
 from sqlalchemy import event
 from sqlalchemy.engine import Engine, NestedTransaction
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 
 from ...words import UnverifiedStore
 from .._job import Job
 from ._block import Joined, OrmBlock
+from ._hooks import SQLALCHEMY, enabled
 from ._sqlalchemy_objects import LoadedObjects
 from ._write_guard import NESTED, Guard, current_guard
 
@@ -34,7 +35,6 @@ def fenced_connection(owner: object) -> object:
     return guard and guard.connection
 
 
-@event.listens_for(Engine, "before_cursor_execute")
 def _check_statement(connection: Any, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:
     guard = _guard_of(connection) or current_guard()
     if guard is None:
@@ -49,12 +49,19 @@ def _check_statement(connection: Any, cursor: Any, statement: str, parameters: A
         )
 
 
+if enabled():
+    event.listen(Engine, "before_cursor_execute", _check_statement)
+
+
 def _listen(listeners: contextlib.ExitStack, target: object, name: str, listener: Callable[..., None]) -> None:
     event.listen(target, name, listener)
     listeners.callback(event.remove, target, name, listener)
 
 
 class ConnectionBlock(OrmBlock):
+    _hooks = SQLALCHEMY
+    _needs_hooks = False  # a Connection loads no objects
+
     def __init__(self, job: Job, given: Any) -> None:
         super().__init__(job)
         self._given = given
@@ -108,6 +115,8 @@ class ConnectionBlock(OrmBlock):
 
 
 class SessionBlock(ConnectionBlock):
+    _needs_hooks = True
+
     def __init__(self, job: Job, given: Any) -> None:
         super().__init__(job, given)
         self._transaction: Any = None
@@ -146,6 +155,9 @@ class SessionBlock(ConnectionBlock):
         _listen(listeners, session, "before_commit", self._check_not_ended)
         _listen(listeners, session, "after_transaction_end", self._after_end)
         self._objects = LoadedObjects(session, self._connection, self.job)
+        if not enabled():
+            self._objects.expire()
+            return
         self._objects.reconcile()
         for name, method in self._objects.checked_methods().items():
             setattr(session, name, method)
@@ -174,14 +186,13 @@ class SessionBlock(ConnectionBlock):
         super()._commit()
 
     def _discard(self) -> None:
-        session, transaction = self._given, self._transaction
-        if transaction is not None and session.get_transaction() is transaction and _is_committed(transaction):
-            transaction.close()  # an after_commit hook has raised, and SQLAlchemy allows no rollback in that state
+        session = self._given
+        try:
+            super()._discard()
+        except InvalidRequestError:  # an after_commit hook has raised, and SQLAlchemy allows no rollback in that state
+            if self._transaction is None or session.get_transaction() is not self._transaction:
+                raise
+            self._committed = self._exiting
+            self._transaction.close()
             if session.expire_on_commit:
                 session.expire_all()
-        else:
-            super()._discard()
-
-
-def _is_committed(transaction: Any) -> bool:
-    return bool(transaction._state.name == "COMMITTED")

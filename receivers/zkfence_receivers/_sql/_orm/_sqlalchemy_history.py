@@ -6,16 +6,19 @@ import contextlib
 import math
 import pickle
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final
 
-from sqlalchemy import event, types
-from sqlalchemy.orm import Mapper, Session, loading
+from sqlalchemy import event, orm, types
+from sqlalchemy.orm import Load, Mapper, QueryContext, Session
+
+from ._hooks import SQLALCHEMY, enabled
 
 _IMMUTABLE: Final = (types.String, types.Integer, types.Numeric, types.Float, types.Boolean, types.Date, types.DateTime)
 _NULL: Final = pickle.dumps(None)
+_NOLOAD: Final = ("lazy", "noload")
 
 
 @dataclass(slots=True)
@@ -57,35 +60,46 @@ def began(session: Any) -> float:
 
 def note_begin(session: Any) -> None:
     session._zkfence_began = time.monotonic()
-    session._zkfence_first_query = loading._new_runid()  # SQLAlchemy numbers its queries as they run
+    session._zkfence_first_query = orm.loading._new_runid()  # SQLAlchemy numbers its queries as they run
 
 
-@event.listens_for(Session, "after_transaction_create")
+def _hook(target: object, name: str, **options: Any) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    def install(listener: Callable[..., None]) -> Callable[..., None]:
+        if enabled():
+            SQLALCHEMY.contained(event.listen)(target, name, SQLALCHEMY.contained(listener), **options)
+        return listener
+
+    return install
+
+
+@_hook(Session, "after_transaction_create")
 def _on_begin(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
         note_begin(session)
 
 
-@event.listens_for(Mapper, "load", raw=True)
+@_hook(Mapper, "load", raw=True)
 def _on_load(state: Any, context: Any) -> None:
     if context is not None:  # the context is None for objects copied by merge()
         state._zkfence = History(time.monotonic())
         _on_refresh(state, context, None)
 
 
-@event.listens_for(Mapper, "refresh", raw=True)
+@_hook(Mapper, "refresh", raw=True)
 def _on_refresh(state: Any, context: Any, keys: Iterable[str] | None) -> None:
     history = history_of(state)
     _freeze(state, keys)
-    if query := getattr(context, "runid", None):
+    if not isinstance(context, QueryContext):  # no query ran: a composite or the result of an UPDATE was evaluated
+        return
+    if query := context.runid:
         history.late |= query < getattr(context.session, "_zkfence_first_query", 0)
         history.loaded = min(history.loaded, -math.inf if history.late else began(context.session))
-    options = getattr(getattr(context, "query", None), "_with_options", ())
+    options = context.query._with_options
     if options and history.filtered is None and _may_filter(options):
         history.filtered = time.monotonic()
 
 
-@event.listens_for(Mapper, "expire", raw=True)
+@_hook(Mapper, "expire", raw=True)
 def _on_expire(state: Any, keys: Iterable[str] | None) -> None:
     if keys is None:
         now = time.monotonic()
@@ -94,7 +108,7 @@ def _on_expire(state: Any, keys: Iterable[str] | None) -> None:
         _freeze(state, keys)
 
 
-@event.listens_for(Mapper, "after_insert", raw=True)
+@_hook(Mapper, "after_insert", raw=True)
 def _on_insert(mapper: Any, connection: Any, state: Any) -> None:
     state._zkfence = History(time.monotonic())
     _freeze(state, None)
@@ -103,12 +117,12 @@ def _on_insert(mapper: Any, connection: Any, state: Any) -> None:
             state._zkfence.originals[each.key] = _NULL  # the attribute returns None without a query
 
 
-@event.listens_for(Mapper, "after_update", raw=True)
+@_hook(Mapper, "after_update", raw=True)
 def _on_update(mapper: Any, connection: Any, state: Any) -> None:
     _freeze(state, state.committed_state)
 
 
-@event.listens_for(Mapper, "refresh_flush", raw=True)
+@_hook(Mapper, "refresh_flush", raw=True)
 def _on_generated(state: Any, context: Any, keys: Iterable[str] | None) -> None:
     _freeze(state, keys or ())
 
@@ -132,13 +146,9 @@ def _mutable_columns(mapper: Any) -> frozenset[str]:
 def _may_filter(options: Iterable[Any]) -> bool:
     """Return whether the options include with_loader_criteria(), contains_eager(), and_() or noload()."""
     for option in options:
-        if hasattr(option, "where_criteria"):
+        if isinstance(option, orm.interfaces.CriteriaOption) or _NOLOAD in (getattr(option, "strategy", None) or ()):
             return True
-        for step in getattr(option, "context", None) or [option]:
-            if (
-                getattr(step, "_extra_criteria", None)
-                or "eager_from_alias" in getattr(step, "local_opts", ())
-                or ("lazy", "noload") in (getattr(step, "strategy", None) or ())
-            ):
+        for step in option.context if isinstance(option, Load) else ():
+            if step._extra_criteria or "eager_from_alias" in step.local_opts or _NOLOAD in (step.strategy or ()):
                 return True
     return False

@@ -14,6 +14,7 @@ from sqlalchemy import inspect
 from ...words import ReceiverError
 from ...words._errors import last_rejection
 from .._job import Job
+from ._hooks import SWITCH
 from ._sqlalchemy_compare import Comparison, changed_attributes
 from ._sqlalchemy_history import began, history_of, note_begin
 
@@ -52,6 +53,16 @@ class LoadedObjects:
                 else:
                     session.refresh(state.object, keys)
         self._pending = [(state, key) for state in map(inspect, session.dirty) for key in changed_attributes(state)]
+
+    def expire(self) -> None:
+        """Replace `reconcile` if the hooks are off, so that nothing is known about the loaded objects."""
+        session = self._session
+        if session.new or session.dirty or session.deleted:
+            raise TypeError(
+                f"{self._job.resource!r}: with {SWITCH}=off, changes from before the block cannot be checked, so they "
+                "were discarded. Make them inside the block"
+            )
+        session.expire_all()
 
     def listeners(self) -> dict[str, Callable[..., None]]:
         return {

@@ -1,0 +1,25 @@
+"""Reports errors that occur after a block's commit, so that the caller does not repeat the block."""
+
+from __future__ import annotations
+
+import traceback
+from typing import Final
+
+from ..words import TransactionEnded, ZkfenceError
+
+_DATABASE_MODULES: Final = tuple(
+    f"{name}." for name in ("sqlalchemy", "django.db.utils", "psycopg", "psycopg2", "asyncpg", "pymysql", "MySQLdb")
+)
+
+
+def report_commit(error: BaseException, ended: TransactionEnded) -> None:
+    """Raise ``ended`` if a retrying caller could take ``error`` for a rollback. Otherwise add it as a note, so that
+    the program can still catch its own exceptions.
+    """
+    modules = [kind.__module__ for kind in type(error).__mro__]
+    packages = (frame.f_globals.get("__package__") for frame, _ in traceback.walk_tb(error.__traceback__))
+    if isinstance(error, OSError) and "asyncpg" in packages:  # it has no class of its own for a failure to connect
+        raise ended from error
+    if isinstance(error, ZkfenceError) or any(f"{name}.".startswith(_DATABASE_MODULES) for name in modules):
+        raise ended from error
+    error.add_note(str(ended))

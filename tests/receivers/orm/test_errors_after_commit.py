@@ -1,0 +1,78 @@
+"""What a retrying caller sees if an error follows the commit."""
+
+# ruff: noqa: PT012  # the exception is raised when the block exits
+
+import socket
+
+import django.db
+import pytest
+import sqlalchemy.exc
+
+from zkfence import LockTimeout, RetryableError
+from zkfence_receivers import StoreBusy, TransactionEnded
+
+from .tools.databases import Grant
+from .tools.orms import SESSIONS, Django, only
+
+RETRIED = (RetryableError, sqlalchemy.exc.SQLAlchemyError, django.db.Error)
+
+
+def raising(error):
+    def hook():
+        raise error
+
+    return hook
+
+
+@only(Django, *SESSIONS)
+def test_retry_loop_does_not_repeat_block_whose_hook_failed(db, orm):
+    errors = [StoreBusy("other", "busy"), LockTimeout("other"), sqlalchemy.exc.TimeoutError(), django.db.Error()]
+    handle = orm.claim()
+    for error in errors:
+        with pytest.raises(TransactionEnded, match="do not repeat") as caught, orm.block(handle):
+            orm.run("UPDATE things SET value = value + 100")
+            orm.after_commit(raising(error))
+        assert caught.value.committed
+        assert caught.value.__cause__ is error
+        assert not isinstance(caught.value, RETRIED)
+    assert db.things == {1: 400}
+
+
+@only(Django, *SESSIONS)
+def test_program_still_catches_its_own_hook_error(db, orm):
+    handle = orm.claim()
+    for error in (LookupError(), AttributeError(), ConnectionRefusedError()):
+        with pytest.raises(type(error)) as caught, orm.block(handle):
+            orm.run("UPDATE things SET value = value + 100")
+            orm.after_commit(raising(error))
+        assert caught.value is error
+        assert "was committed" in error.__notes__[0]
+    assert db.things == {1: 300}
+
+
+@pytest.mark.slow
+@only(*SESSIONS)
+def test_hook_that_cannot_connect_through_asyncpg_reports_the_commit(orm):
+    import asyncio
+    from concurrent.futures import ThreadPoolExecutor
+
+    import asyncpg
+
+    with socket.socket() as closed, ThreadPoolExecutor(1) as pool:
+        closed.bind(("127.0.0.1", 0))
+        connecting = asyncpg.connect(host="127.0.0.1", port=closed.getsockname()[1], user="app")
+        with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
+            orm.after_commit(lambda: pool.submit(asyncio.run, connecting).result())
+    assert isinstance(caught.value.__cause__, ConnectionRefusedError)
+
+
+@pytest.mark.parametrize("with_orm", [False, True])
+def test_retryable_error_after_manual_commit_reports_the_commit(db, orm, with_orm):
+    block = orm.block(orm.claim()) if with_orm else db.store.transaction("r", Grant(7))
+    with pytest.raises(TransactionEnded) as caught, block as connection:
+        run = orm.run if with_orm else connection.cursor().execute
+        run("UPDATE things SET value = 100")
+        run("COMMIT")
+        raise StoreBusy("other", "busy")
+    assert caught.value.committed
+    assert db.things == {1: 100}

@@ -1,0 +1,310 @@
+"""Blocks in a process where other libraries patch the ORM, or where the ORM's private names have changed.
+
+Patches cannot be undone, so each test runs a program in a new process.
+"""
+
+import os
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from .tools.databases import Postgres
+from .tools.orms import Django, SyncSession, only
+
+pytestmark = pytest.mark.slow
+
+COMMON = """
+import itertools, pytest
+from zkfence_receivers import *
+from zkfence_receivers.words import Stamp, Token
+
+tokens = itertools.count(1)
+
+def block(*session):
+    return store.transaction("r", Stamp(Token(next(tokens)), op=1), *session)
+
+def other_holder(value):
+    with block() as raw:
+        raw.cursor().execute(f"UPDATE things SET value = {value}")
+"""
+DJANGO = """
+import django
+from django.conf import settings
+settings.configure(DATABASES={{"default": {database!r}}}, **{settings!r})
+django.setup()
+from django.db import connection, models, transaction
+
+class Fields(models.Model):
+    id = models.IntegerField(primary_key=True)
+    value = models.IntegerField()
+
+    class Meta:
+        abstract, app_label, db_table = True, "shop", "things"
+"""
+SQLALCHEMY = """
+from sqlalchemy import create_engine, orm, select, text
+
+class Base(orm.DeclarativeBase):
+    pass
+
+class Thing(Base):
+    __tablename__ = "things"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    value: orm.Mapped[int]
+
+engine = create_engine({url!r})
+session = orm.Session(engine, expire_on_commit=False)
+"""
+
+
+@pytest.fixture
+def run(db, setup):
+    """Run a program, in which ``open_store()`` creates the receiver."""
+    if isinstance(db, Postgres):
+        store = f"PostgresReceiver({db.server.dsn + ' options=-csearch_path=' + db.schema!r}, schema={db.schema!r})"
+    else:
+        store = f"MySQLReceiver({db.url()!r})"
+
+    def run(program, environment=(), port=None, **settings):
+        if setup[1] is Django:
+            orm = DJANGO.format(database=db.django_settings(port), settings=settings)
+        else:
+            orm = SQLALCHEMY.format(url=db.engine_url("pymysql", port).render_as_string(hide_password=False))
+        source = f"{COMMON}{orm}open_store = lambda: {store}\n{textwrap.dedent(program)}"
+        done = subprocess.run(
+            [sys.executable, "-c", source], env=os.environ | dict(environment), capture_output=True, text=True
+        )
+        assert done.returncode == 0, done.stderr
+
+    return run
+
+
+@pytest.fixture
+def cacheops(zkfence_redis, db):
+    return {
+        "INSTALLED_APPS": ["cacheops"],
+        "CACHEOPS_REDIS": zkfence_redis.url,
+        "CACHEOPS": {"shop.*": {"ops": "all", "timeout": 600}},
+    }
+
+
+CACHED = """
+from cacheops import invalidate_all
+class Thing(Fields): pass
+store = open_store()
+invalidate_all()
+
+def deposit():
+    with block(connection):
+        thing = Thing.objects.nocache().get()
+        thing.value += 100
+        thing.save()
+        transaction.on_commit(lambda: seen.append(Thing.objects.get().value))
+
+seen = [Thing.objects.get().value]
+"""
+
+
+@only(Django)
+def test_cacheops_invalidates_after_each_commit(db, run, cacheops):
+    program = """
+        def fail():
+            raise django.db.OperationalError
+
+        deposit()
+        with pytest.raises(LookupError), block(connection):
+            raise LookupError
+        with pytest.raises(TransactionEnded), block(connection):
+            transaction.on_commit(fail)
+        deposit()
+        assert seen == [0, 100, 200], seen
+    """
+    run(CACHED + textwrap.dedent(program), **cacheops)
+    assert db.things == {1: 200}
+
+
+@only(Django)
+def test_cacheops_invalidates_after_lost_commit_response(db, run, cacheops, proxy):
+    proxy.lose_reply(db.commit if isinstance(db, Postgres) else "\x03COMMIT")  # not READ COMMITTED
+    run(CACHED + "deposit(); deposit(); assert seen == [0, 100, 200], seen", port=proxy.port, **cacheops)
+    assert proxy.lost
+    assert db.things == {1: 200}
+
+
+@only(Django)
+def test_cacheops_invalidates_after_idle_connection_was_replaced(db, run, cacheops):
+    kill = "SELECT pg_terminate_backend(%s, 60000)" if isinstance(db, Postgres) else "KILL %s"
+    program = f"""
+        with connection.cursor() as cursor, connection.copy().cursor() as other:
+            cursor.execute({db.connection_id!r})
+            other.execute({kill!r}, cursor.fetchone())
+        try:
+            deposit()
+        except StoreFailed:
+            deposit()
+        assert seen == [0, 100], seen
+    """
+    run(CACHED + textwrap.dedent(program), **cacheops)
+
+
+@only(Django, on=Postgres)
+def test_lost_update_check_bypasses_query_cache(run):
+    run("""
+        from django.db.models.sql.compiler import SQLCompiler
+        class Thing(Fields): pass
+        store, cache, execute = open_store(), {}, SQLCompiler.execute_sql
+
+        def cached(self, *arguments, **options):  # like django-cachalot
+            if type(self) is not SQLCompiler:
+                return execute(self, *arguments, **options)
+            return cache.setdefault(self.as_sql(), execute(self, *arguments, **options))
+
+        SQLCompiler.execute_sql = cached
+        thing = Thing.objects.get()
+        with block(connection):
+            thing.save()
+        other_holder(222)
+        with pytest.raises(ReceiverError, match="since it was loaded"), block(connection):
+            thing.save()
+    """)
+
+
+@only(Django, on=Postgres)
+@pytest.mark.parametrize("receiver_first", [False, True])
+def test_field_tracker_keeps_refreshes_and_deferred_fields_checked(db, run, receiver_first):
+    run(f"""
+        from model_utils import FieldTracker
+        store = {receiver_first} and open_store()
+
+        class Thing(Fields):
+            tracker = FieldTracker()
+
+        class Proxy(Thing):
+            second = FieldTracker()
+
+            class Meta:
+                app_label, proxy = "shop", True
+
+        store = store or open_store()
+        for model in (Thing, Proxy):
+            thing = model.objects.get()
+            other_holder(10)
+            with block(connection):
+                thing.refresh_from_db()
+                thing.value += 1
+                assert thing.tracker.changed() == {{"value": 10}}
+                thing.save()
+
+            thing = model.objects.only("id").get()
+            thing.value += 1
+            other_holder(222)
+            with pytest.raises(ReceiverError, match="since it was loaded"), block(connection):
+                thing.save()
+    """)
+    assert db.things == {1: 222}
+
+
+DJANGO_CHANGES = {
+    "class": "del models.query.RawModelIterable",
+    "method": "from django.db.models.fields import related_descriptors as d; del d.ForwardOneToOneDescriptor",
+    "state": "models.base.ModelState.__setattr__ = lambda self, name, value: object.__setattr__("
+    "self if name in ('db', 'adding', 'fields_cache') else None, name, value)",
+    "attribute": "type(django.db.connections['default']).execute_wrappers = property(lambda _: (), lambda *_: None)",
+}
+
+
+@only(Django, on=Postgres)
+@pytest.mark.parametrize("change", DJANGO_CHANGES)
+def test_changed_django_fails_only_its_blocks(db, run, change):
+    run(f"""
+        class Thing(Fields): pass
+        {DJANGO_CHANGES[change]}
+        store = open_store()
+        other_holder(5)
+        thing = Thing.objects.get()
+        thing.refresh_from_db()
+        thing.value += 1
+        thing.save()
+        Thing.objects.bulk_update(Thing.objects.bulk_create([Thing(2, 2)]), ["value"])
+        with pytest.raises(ReceiverError, match="Django.*ZKFENCE_ORM_HOOKS") as caught, block(connection):
+            Thing.objects.update(value=111)
+        assert not isinstance(caught.value, RetryableError) and not connection.in_atomic_block
+    """)
+    assert db.things == {1: 6, 2: 2}
+
+
+SQLALCHEMY_CHANGES = {
+    # SQLAlchemy's own functions keep the module's globals, as if they had been renamed with it.
+    "function": "import types; orm.loading = types.ModuleType('loading')",
+    "type": "orm.loading = type('loading', (), dict(_new_runid=str))",
+}
+
+
+@only(SyncSession, on=Postgres)
+@pytest.mark.parametrize("change", SQLALCHEMY_CHANGES)
+def test_changed_sqlalchemy_fails_only_blocks_on_sessions(db, run, change):
+    run(f"""
+        {SQLALCHEMY_CHANGES[change]}
+        store = open_store()
+        other_holder(5)
+        session.get(Thing, 1).value += 1
+        session.add(Thing(id=2, value=2))
+        session.commit()
+        with pytest.raises(ReceiverError, match="SQLAlchemy.*ZKFENCE_ORM_HOOKS"), block(session):
+            session.execute(text("UPDATE things SET value = 111"))
+        with engine.connect() as connection, block(connection):
+            connection.execute(text("UPDATE things SET value = value + 1"))
+    """)
+    assert db.things == {1: 7, 2: 3}
+
+
+@only(SyncSession, on=Postgres)
+def test_private_name_missing_inside_block_is_explained(db, run):
+    run("""
+        store = open_store()
+        thing = session.get(Thing, 1)
+        del orm.Mapper._is_orphan
+        with pytest.raises(ReceiverError, match="does not support this version.*_is_orphan"), block(session):
+            session.execute(text("UPDATE things SET value = 111"))
+    """)
+    assert db.things == {1: 0}
+
+
+@only(Django, on=Postgres)
+def test_django_is_untouched_with_hooks_off(db, run):
+    program = """
+        from django.db.models import signals
+        class Thing(Fields): pass
+        before = [dict(vars(each)) for each in (models.Model, models.QuerySet, models.query.ModelIterable)]
+        store = open_store()
+        with block(connection):
+            Thing.objects.update(value=5)
+        other_holder(6)
+        with pytest.raises(StaleToken), store.transaction("r", Stamp(Token(1), op=1), connection):
+            pass
+        assert before == [dict(vars(each)) for each in (models.Model, models.QuerySet, models.query.ModelIterable)]
+        assert not (signals.post_init.has_listeners(Thing) or connection.execute_wrappers)
+    """
+    run(program, {"ZKFENCE_ORM_HOOKS": "off"})
+    assert db.things == {1: 6}
+
+
+@only(SyncSession, on=Postgres)
+def test_session_objects_are_expired_with_hooks_off(db, run):
+    program = """
+        del orm.loading
+        store = open_store()
+        thing = session.get(Thing, 1)
+        other_holder(10)
+        with block(session):
+            thing.value += 1
+        thing.value += 100
+        with pytest.raises(TypeError, match="ZKFENCE_ORM_HOOKS=off"), block(session):
+            pass
+        assert not (engine.dispatch.before_cursor_execute or session.dispatch.after_transaction_create)
+        assert "_zkfence" not in vars(orm.attributes.instance_state(thing))
+    """
+    run(program, {"ZKFENCE_ORM_HOOKS": "off"})
+    assert db.things == {1: 11}
