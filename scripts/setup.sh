@@ -4,8 +4,8 @@
 #
 #     setup.sh         the demo: ZooKeeper, Redis, and zkfence with its extras
 #     setup.sh test    `make test`: PostgreSQL, MariaDB, etcd, curl and the dependency group `test`
-#     setup.sh all     all other tests and the docs: PgBouncer, Galera, a C compiler, nftables, openssl, the remaining
-#                      groups, and SeaweedFS and Compose from conda-forge
+#     setup.sh all     all other tests and the docs: PgBouncer, Galera, Prometheus, a C compiler, nftables, openssl, the
+#                      remaining groups, and SeaweedFS and Compose from conda-forge
 #     setup.sh bench   the lock benchmark: a Java compiler and Curator
 #
 # PYTHON selects the interpreter. .venv is recreated if it uses a different one.
@@ -190,6 +190,7 @@ missing_packages() {
         have_cc || printf 'gcc libc6-dev '
         have_nft || printf 'nftables '
         have openssl || printf 'openssl '
+        have prometheus || printf 'prometheus '
     fi
     if needs bench; then
         have_javac || printf 'default-jdk-headless '
@@ -202,7 +203,7 @@ request_manual_install() {
     info '  Python 3.11 to 3.14 with the venv module, Java 11 or later, redis-server 6.2 or later, and' \
         'Apache ZooKeeper 3.6 or later, with ZOOKEEPER_HOME set to its directory. The tests also need' \
         'PostgreSQL 13 or later (set ZKFENCE_POSTGRES_BIN to its bin directory), etcd 3.4 or later and MariaDB.' \
-        'make test-all also needs PgBouncer, the MariaDB client headers, pkg-config and the Python C headers'
+        'make test-all also needs PgBouncer, Prometheus, the MariaDB client headers, pkg-config and the Python C headers'
     die "missing (Debian package names): $*"
 }
 

@@ -5,14 +5,17 @@ See ``zkfence docs monitoring`` for the list of metrics and the Prometheus setup
 
 from __future__ import annotations
 
+import atexit
 import os
+import sys
+import threading
 import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from zkfence_receivers._shared import _listeners
 
-from . import _errors, events
+from . import _errors, _logging, events
 from ._session import _session
 
 try:
@@ -25,6 +28,9 @@ __all__ = ["start"]
 # Histogram buckets in seconds. Locks are held for milliseconds to hours. Requests use OpenTelemetry's database buckets.
 _LOCK_BUCKETS: Final = (0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
 _REQUEST_BUCKETS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
+_SCRAPE_TIMEOUT: Final = 300.0  # seconds; Prometheus considers a series stale after this time
+
+_log: Final = _logging.get_logger()
 
 _Attributes = dict[str, str]
 _Callback = Callable[[metrics.CallbackOptions], Iterable[metrics.Observation]]
@@ -40,6 +46,9 @@ def start(
 
     To limit cardinality, lock and resource names appear only in spans. ``group`` maps a lock name to one of a few
     groups, reported in the metric attribute ``zkfence.group``. The providers default to OpenTelemetry's global ones.
+
+    With several processes, call it in each one after the fork, with a provider that pushes. Call the returned function
+    before you shut the provider down, so that the last events are counted. It also runs at a normal exit.
     """
     meter = metrics.get_meter("zkfence", meter_provider=meter_provider)
     spans = _Spans(trace.get_tracer("zkfence", tracer_provider=tracer_provider))
@@ -57,17 +66,62 @@ def start(
     stop_listening = _listeners.attach(Listener(on_event))
 
     def stop() -> None:
+        atexit.unregister(stop)
         stop_listening()
-        counts.forget()
+        counts.stop()
 
+    atexit.register(stop)  # runs before the final export, whose hook the provider registered earlier
     return stop
+
+
+class _ForkCheck:
+    """Warns once in a forked child whose metrics are not exported, because only its parent is scraped.
+
+    OpenTelemetry does not report whether a reader is in use, so this looks for the threads that export.
+    """
+
+    def __init__(self) -> None:
+        self._parent_serves = False
+        self._deadline: float | None = None  # for the first collection; None if there is nothing to check
+        os.register_at_fork(before=self._before_fork, after_in_child=self._after_fork)
+
+    def _before_fork(self) -> None:
+        self._parent_serves = _has_thread("serve_forever")  # prometheus_client.start_http_server()
+
+    def _after_fork(self) -> None:
+        # Without a server in the parent, the child's application may have a route for metrics, so wait for a scrape.
+        self._deadline = time.monotonic() + (0.0 if self._parent_serves else _SCRAPE_TIMEOUT)
+
+    def on_collect(self) -> None:
+        self._deadline = None
+
+    def on_event(self) -> None:
+        deadline = self._deadline
+        if deadline is None or time.monotonic() < deadline:
+            return
+        self._deadline = None
+        exports = _has_thread("serve_forever") or _has_thread("PeriodicExportingMetricReader")
+        if "opentelemetry.exporter.prometheus" in sys.modules and not exports:
+            _log.warning(
+                "the metrics of forked process %d are not exported: a scrape endpoint reports only its own process. "
+                "Push them from each process instead; see `zkfence docs monitoring`",
+                os.getpid(),
+            )
+
+
+def _has_thread(name: str) -> bool:
+    return any(name in thread.name for thread in threading.enumerate())
+
+
+_fork_check: Final = _ForkCheck()  # created on import, because start() may be called only after the fork
 
 
 class _Metrics:
     def __init__(self, meter: metrics.Meter, group: Callable[[str], str]) -> None:
         self._group = group
+        self._stopped = False
         self._open: dict[str, events.LockEvent] = {}  # the last event of each waiter and holder
-        os.register_at_fork(after_in_child=self.forget)  # a forked child holds no locks
+        os.register_at_fork(after_in_child=self._open.clear)  # a forked child holds no locks
         self._waits = meter.create_histogram(
             "zkfence.lock.wait.duration",
             "s",
@@ -92,7 +146,7 @@ class _Metrics:
         ):
             meter.create_observable_gauge(name, [self._longest(kind)], "s", what)
         meter.create_observable_gauge(
-            "zkfence.session.count", [_count_sessions], "{session}", "ZooKeeper clients used by locks"
+            "zkfence.session.count", [self._count_sessions], "{session}", "ZooKeeper clients used by locks"
         )
 
     def track(self, event: events.Event) -> None:
@@ -103,6 +157,7 @@ class _Metrics:
             self._open.pop(event.holder, None)
 
     def on_event(self, event: events.Event) -> None:
+        _fork_check.on_event()
         match event:
             case events.Granted():
                 self._waits.record(event.seconds, self._attributes(event))
@@ -133,14 +188,17 @@ class _Metrics:
 
         return observe
 
-    def forget(self) -> None:
+    def _count_sessions(self, _: metrics.CallbackOptions) -> Iterable[metrics.Observation]:
+        _fork_check.on_collect()
+        sessions = () if self._stopped else _session.Session.all()
+        ready = [session.ready for session in sessions if session.pid == os.getpid() and not session.closed]
+        for state, number in (("connected", ready.count(True)), ("disconnected", ready.count(False))):
+            yield metrics.Observation(number, {"zkfence.session.state": state})
+
+    def stop(self) -> None:
+        """Reset the gauges. Prometheus retains the last pushed values for minutes, and would alert on them."""
+        self._stopped = True
         self._open.clear()
-
-
-def _count_sessions(_: metrics.CallbackOptions) -> Iterable[metrics.Observation]:
-    ready = [session.ready for session in _session.Session.all() if session.pid == os.getpid() and not session.closed]
-    for state, number in (("connected", ready.count(True)), ("disconnected", ready.count(False))):
-        yield metrics.Observation(number, {"zkfence.session.state": state})
 
 
 class _Spans:
