@@ -37,7 +37,7 @@ autodoc_typehints_format = "short"
 
 # A page that is missing here fails the build.
 NAVIGATION = {
-    "Getting started": ["tutorial"],
+    "Getting started": ["tutorial", "service"],
     "Locks": ["locks", "per-entity", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
     "Stores": [
         "receivers",

@@ -1,6 +1,6 @@
 """A real Prometheus that evaluates docs/alerts.yml on metrics that processes push through OTLP.
 
-Debian builds Prometheus without its OTLP receiver and has no OpenTelemetry Collector, so `_Collector` stands in for one.
+Debian builds Prometheus without its OTLP receiver and has no OpenTelemetry Collector, so `_Collector` acts as one.
 """
 
 from __future__ import annotations

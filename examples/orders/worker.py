@@ -1,0 +1,70 @@
+import functools
+import json
+import os
+
+import urllib3
+from celery import Celery, signals
+from sqlalchemy import create_engine, exc
+from sqlalchemy.orm import Session
+from urllib3.exceptions import HTTPError
+
+import zkfence
+from metrics import start_metrics
+from models import DATABASE_URL, Order, url_for
+from zkfence_receivers import Outbox, OutcomeUnknown, PostgresReceiver
+
+app = Celery("worker", broker=os.environ["BROKER_URL"])
+app.conf.beat_schedule = {"retire": {"task": "worker.retire", "schedule": 600}}
+engine = create_engine(url_for("psycopg"), pool_pre_ping=True)
+store = PostgresReceiver(DATABASE_URL)
+connect = functools.cache(zkfence.connect)  # first called in a task, after the fork
+
+
+@signals.worker_process_init.connect
+def start_process(**_: object) -> None:
+    stop_metrics = start_metrics()
+    signals.worker_process_shutdown.connect(lambda **_: stop_metrics(), weak=False)
+
+
+def post(url: str, key: str, body: object) -> int:
+    headers = {"Idempotency-Key": key}
+    response = urllib3.request("POST", url, json=body, headers=headers, timeout=120)
+    if response.status >= 300 and response.status != 402:  # 402: payment declined
+        raise HTTPError(f"{url}: {response.status}")
+    return response.status
+
+
+@app.task(
+    acks_late=True,  # with the next line: redeliver the task if its process dies
+    reject_on_worker_lost=True,
+    autoretry_for=(
+        zkfence.RetryableError,
+        OutcomeUnknown,  # the next attempt reads whether the block committed
+        exc.OperationalError,
+        exc.InterfaceError,
+        HTTPError,
+    ),
+    retry_backoff=True,
+    max_retries=50,  # about four hours; the provider must remember keys for longer
+)
+def pay(order_id: int) -> None:
+    name = f"order-{order_id}"
+    lock = zkfence.FencedLock(connect(), name, temporary=True)
+    with lock.acquire(timeout=10) as grant, Session(engine) as session:
+        with store.transaction(name, grant, session):
+            order = session.get_one(Order, order_id)
+            if order.state != "paying":
+                return  # an earlier attempt has finished
+            charge = {"order": order_id, "cents": order.cents}
+
+        status = post(os.environ["PAYMENT_URL"], f"pay-{name}", charge)  # slow
+
+        with store.transaction(name, grant, session):
+            order.state = "declined" if status == 402 else "paid"
+            body = json.dumps(charge | {"state": order.state})
+            Outbox(store).add(session, name, body.encode())
+
+
+@app.task
+def retire() -> int:
+    return zkfence.retire_marks(connect(), store, "order-").retired

@@ -1,0 +1,11 @@
+"""The service page shows the files that tests/drills/test_service.py runs."""
+
+from __future__ import annotations
+
+from ..tools.pages import ROOT, blocks
+
+
+def test_page_shows_every_file_of_the_example_unchanged() -> None:
+    shown = {block.code for block in blocks(ROOT / "docs" / "service.md") if block.language == "python"}
+
+    assert shown == {f"# {file.name}\n{file.read_text()}" for file in ROOT.glob("examples/orders/*.py")}
