@@ -144,7 +144,7 @@ class OutboxBackend(Protocol):
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
         """Insert an entry, or return false if the connection is not in a ``transaction()`` of the resource.
 
-        Raises `ReceiverError` if the table or the privilege is missing. Other driver errors propagate.
+        Raises a `ReceiverError` for any failure, with the driver's error as its cause.
         """
 
     def resource_of(self, column: Any) -> str: ...
@@ -196,6 +196,7 @@ class Outbox:
 
         ``connection`` is the object that a ``transaction()`` of ``resource`` yielded: a driver connection, a Django
         connection or a SQLAlchemy session. Raises `ReceiverError` if it is not in a transaction of that resource.
+        If the database fails, it raises `StoreFailed` or `StoreBusy`; let that error end the block.
 
         In an asyncio block, await the result. If you forget to, the block raises `TypeError` and commits nothing.
         """

@@ -7,18 +7,16 @@ from functools import cached_property
 from typing import Any, Final
 
 import pymysql
-from pymysql.constants import ER
 from pymysql.cursors import Cursor
 
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._open_blocks import resources_fenced_by
 from ._connections import MySQLSession
-from ._errors import READ_ONLY_TRANSACTION, code_of, is_from_driver, translate
+from ._errors import READ_ONLY_TRANSACTION, code_of, is_from_driver, is_lost, translate
 from ._receiver import MySQLReceiver
 from ._settings import MySQLSettings
 
 _ADD: Final = "INSERT INTO {0}.zkfence_outbox (`key`, resource, body, added) VALUES (%s, %s, %s, utc_timestamp(6))"
-_NOT_ALLOWED: Final = (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR)
 
 
 class _BlockSession(MySQLSession):
@@ -68,9 +66,7 @@ class OutboxBackend:
         except pymysql.Error as error:
             if code_of(error) == READ_ONLY_TRANSACTION:  # the block has ended its transaction
                 return False
-            if code_of(error) in _NOT_ALLOWED:
-                raise translate(resource, error) from error
-            raise
+            raise translate(resource, ConnectionLost(error) if is_lost(connection, error) else error) from error
         return True
 
     def resource_of(self, column: bytes) -> str:

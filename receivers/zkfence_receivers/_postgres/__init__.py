@@ -8,6 +8,7 @@
 - ``_row_lock``: locks the mark's row and terminates stalled transactions.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
 - ``_orm_connection``, ``_orm_connection_async``: run a block on a SQLAlchemy or Django connection.
+- ``_psycopg2``, ``_asyncpg``, ``_drivers``: execute steps on those drivers, and read their state and errors.
 - ``_schema``: tables and SQL statements.
 - ``_routines``: ``fence()`` and the other functions that run in the server.
 - ``_protected_tables``: creates, removes and lists the triggers of protected tables.

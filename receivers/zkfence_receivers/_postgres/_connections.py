@@ -23,6 +23,7 @@ from .._sql._connection_limit import ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
+from ._drivers import is_lost
 from ._sessions import LIFETIME, PROBE, READ_ONLY, RESET_ROLE, ROLE_AT_COMMIT, Turn, alias_of, note_probe, session_user
 from ._settings import PostgresSettings
 from ._steps import (
@@ -39,7 +40,6 @@ from ._steps import (
     Steps,
     begin_mode,
     check_alive,
-    is_lost,
 )
 
 T = TypeVar("T")

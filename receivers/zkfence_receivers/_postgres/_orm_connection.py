@@ -3,23 +3,62 @@
 from __future__ import annotations
 
 import contextlib
+from typing import TYPE_CHECKING, Any
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 
-from .._sql._orm import Joined
-from ._connections import BorrowedConnection, ConnectionSource, SingleConnection, detect_disconnect, send
+from .._sql._lost_responses import ConnectionLost
+from .._sql._orm import AUTOCOMMIT, Joined
+from ._connections import BorrowedConnection, ConnectionSource, OwnConnections, detect_disconnect, send
+from ._drivers import driver_of, is_lost, reject_after_end, wrong_driver
 from ._sessions import READ_ONLY
 from ._settings import PostgresSettings
-from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
+from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step
+
+if TYPE_CHECKING:
+    from ._psycopg2 import Psycopg2
+
+
+class Psycopg:
+    """Executes steps on a psycopg connection. Raises `ConnectionLost`, or a psycopg error for a rejected statement."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def send(self, step: Send) -> list[Result]:
+        with detect_disconnect(self._connection):
+            return send(self._connection, step)
+
+    def commit(self, step: Commit) -> list[Result]:
+        return self.send(step.send())
+
+    def rollback(self) -> None:
+        with detect_disconnect(self._connection):
+            self._connection.rollback()
+
+    def conninfo(self) -> str:
+        return make_conninfo(self._connection.info.dsn, password=self._connection.info.password or None)
+
+
+def executor_of(connection: Any) -> Psycopg | Psycopg2:
+    if isinstance(connection, psycopg.Connection):
+        return Psycopg(connection)
+    if driver_of(connection) != "psycopg2":
+        raise wrong_driver(connection, "psycopg2")
+    from ._psycopg2 import Psycopg2
+
+    return Psycopg2(connection)
 
 
 class JoinedConnection:
     """Runs steps on an ORM's connection until its transaction ends, and then on the receiver's connections."""
 
     def __init__(self, joined: Joined, connections: ConnectionSource, settings: PostgresSettings) -> None:
-        check_driver(joined.connection, psycopg.Connection)
+        self._executor = executor_of(joined.connection)
+        if joined.connection.autocommit:
+            raise TypeError(AUTOCOMMIT)
         self._joined = joined
-        self._settings = settings
         self._connection: Connection = joined.connection
         self._own = BorrowedConnection(connections)
         self._ended = False
@@ -28,6 +67,8 @@ class JoinedConnection:
         return self._connection
 
     def lend(self, connection: Connection) -> Connection:
+        if not isinstance(self._executor, Psycopg):
+            self._joined.before_statement = reject_after_end
         return connection
 
     def execute(self, step: Step) -> list[Result]:
@@ -35,33 +76,42 @@ class JoinedConnection:
             self._ended = True
             if step.same_database:
                 self._own.finish()
-                self._own = BorrowedConnection(SingleConnection(self._connection, self._settings))
+                self._own = self._same_database()
         if self._ended or (isinstance(step, Send) and step.autocommit):
             return self._own.execute(step)
-        with detect_disconnect(self._connection):
+        try:
             match step:
                 case Send():
-                    return send(self._connection, step)
+                    return self._executor.send(step)
+                case Commit() if self._joined.commits:
+                    self._executor.commit(step)
                 case Commit():
-                    results = send(self._connection, step.send(commit=self._joined.commits))
-                    self._ended = True
-                    return results
+                    self._executor.send(step.send(commit=False))
                 case Restart():
-                    self._connection.rollback()
+                    self._executor.rollback()
                     return []
                 case _:
                     self._roll_back()
-                    return []
+        except psycopg.errors.ReadOnlySqlTransaction:
+            READ_ONLY.add(self._connection)
+            raise
+        self._ended = True
+        return []
 
     def finish(self) -> None:
         """Roll back uncommitted changes, unless the block is nested in an outer transaction."""
-        if self._joined.commits and not self._ended:
-            self._roll_back()
-        self._joined.lost = is_lost(self._connection) or (self._joined.commits and self._connection in READ_ONLY)
-        READ_ONLY.discard(self._connection)
-        self._own.finish()
+        self._joined.before_statement = None
+        try:
+            if self._joined.commits and not self._ended:
+                self._roll_back()
+        finally:
+            self._joined.lost = is_lost(self._connection) or (self._joined.commits and self._connection in READ_ONLY)
+            READ_ONLY.discard(self._connection)
+            self._own.finish()
+
+    def _same_database(self) -> BorrowedConnection:
+        return BorrowedConnection(OwnConnections(self._executor.conninfo, 0))
 
     def _roll_back(self) -> None:
-        self._ended = True
-        with contextlib.suppress(psycopg.Error):  # the server rolls back if the connection is broken
-            self._connection.rollback()
+        with contextlib.suppress(psycopg.Error, ConnectionLost):  # the server rolls back if the connection is broken
+            self._executor.rollback()

@@ -3,30 +3,69 @@
 from __future__ import annotations
 
 import contextlib
+from typing import TYPE_CHECKING, Any
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 
-from .._sql._orm import Joined
+from .._sql._lost_responses import ConnectionLost
+from .._sql._orm import AUTOCOMMIT, Joined
 from ._connections import detect_disconnect
-from ._connections_async import BorrowedConnection, ConnectionSource, SingleConnection, send
+from ._connections_async import BorrowedConnection, ConnectionSource, OwnConnections, send
+from ._drivers import driver_of, is_lost, reject_after_end, wrong_driver
 from ._sessions import READ_ONLY
 from ._settings import PostgresSettings
-from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
+from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, Step
+
+if TYPE_CHECKING:
+    from ._asyncpg import Asyncpg, Lookup
+
+
+class Psycopg:
+    def __init__(self, connection: AsyncConnection) -> None:
+        self._connection = connection
+
+    async def send(self, step: Send) -> list[Result]:
+        with detect_disconnect(self._connection):
+            return await send(self._connection, step)
+
+    async def commit(self, step: Commit) -> list[Result]:
+        return await self.send(step.send())
+
+    async def rollback(self) -> None:
+        with detect_disconnect(self._connection):
+            await self._connection.rollback()
+
+    def conninfo(self) -> str:
+        return make_conninfo(self._connection.info.dsn, password=self._connection.info.password or None)
+
+
+def executor_of(connection: Any, owner: Any) -> Psycopg | Asyncpg:
+    if isinstance(connection, psycopg.AsyncConnection):
+        return Psycopg(connection)
+    if driver_of(connection) != "asyncpg":
+        raise wrong_driver(connection, "asyncpg")
+    from ._asyncpg import Asyncpg
+
+    return Asyncpg(owner.connection.dbapi_connection)
 
 
 class JoinedConnection:
     def __init__(self, joined: Joined, connections: ConnectionSource, settings: PostgresSettings) -> None:
-        check_driver(joined.connection, psycopg.AsyncConnection)
+        self._executor = executor_of(joined.connection, joined.owner)
+        if joined.owner.connection.dbapi_connection.autocommit:
+            raise TypeError(AUTOCOMMIT)
         self._joined = joined
-        self._settings = settings
         self._connection: AsyncConnection = joined.connection
-        self._own = BorrowedConnection(connections)
+        self._own: BorrowedConnection | Lookup = BorrowedConnection(connections)
         self._ended = False
 
     async def get(self) -> AsyncConnection:
         return self._connection
 
     def lend(self, connection: AsyncConnection) -> AsyncConnection:
+        if not isinstance(self._executor, Psycopg):
+            self._joined.before_statement = reject_after_end
         return connection
 
     async def execute(self, step: Step) -> list[Result]:
@@ -34,32 +73,43 @@ class JoinedConnection:
             self._ended = True
             if step.same_database:
                 await self._own.finish()
-                self._own = BorrowedConnection(SingleConnection(self._connection, self._settings))
+                self._own = self._same_database()
         if self._ended or (isinstance(step, Send) and step.autocommit):
             return await self._own.execute(step)
-        with detect_disconnect(self._connection):
+        try:
             match step:
                 case Send():
-                    return await send(self._connection, step)
+                    return await self._executor.send(step)
+                case Commit() if self._joined.commits:
+                    await self._executor.commit(step)
                 case Commit():
-                    results = await send(self._connection, step.send(commit=self._joined.commits))
-                    self._ended = True
-                    return results
+                    await self._executor.send(step.send(commit=False))
                 case Restart():
-                    await self._connection.rollback()
+                    await self._executor.rollback()
                     return []
                 case _:
                     await self._roll_back()
-                    return []
+        except psycopg.errors.ReadOnlySqlTransaction:
+            READ_ONLY.add(self._connection)
+            raise
+        self._ended = True
+        return []
 
     async def finish(self) -> None:
-        if self._joined.commits and not self._ended:
-            await self._roll_back()
-        self._joined.lost = is_lost(self._connection) or (self._joined.commits and self._connection in READ_ONLY)
-        READ_ONLY.discard(self._connection)
-        await self._own.finish()
+        self._joined.before_statement = None
+        try:
+            if self._joined.commits and not self._ended:
+                await self._roll_back()
+        finally:
+            self._joined.lost = is_lost(self._connection) or (self._joined.commits and self._connection in READ_ONLY)
+            READ_ONLY.discard(self._connection)
+            await self._own.finish()
+
+    def _same_database(self) -> BorrowedConnection | Lookup:
+        if not isinstance(self._executor, Psycopg):
+            return self._executor.lookup(self._joined.owner.engine.pool)
+        return BorrowedConnection(OwnConnections(self._executor.conninfo, 0))
 
     async def _roll_back(self) -> None:
-        self._ended = True
-        with contextlib.suppress(psycopg.Error):  # the server rolls back if the connection is broken
-            await self._connection.rollback()
+        with contextlib.suppress(psycopg.Error, ConnectionLost):  # the server rolls back if the connection is broken
+            await self._executor.rollback()

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import Any, Final
 
 import psycopg
 from psycopg.rows import tuple_row
 
+from .._sql._lost_responses import ConnectionLost
+from .._sql._open_blocks import resources_fenced_by, unwrapped
+from ._drivers import driver_of, reject_after_end
 from ._errors import translate
+from ._orm_connection import executor_of
 from ._receiver import PostgresReceiver
 from ._receiver_async import PostgresReceiver as AsyncReceiver
 from ._schema import from_ascii, to_ascii
-from ._steps import Row
+from ._steps import Row, Send, Statement
 
 _ADD: Final = """
     INSERT INTO {outbox} (key, resource, body)
@@ -39,7 +45,7 @@ class OutboxBackend:
         self._relay = relay
 
     def is_connection(self, value: object) -> bool:
-        return isinstance(value, psycopg.Connection)
+        return isinstance(value, psycopg.Connection) or (driver_of(value) == "psycopg2" and hasattr(value, "commit"))
 
     def run_query(self, statement: str, *parameters: str | bytes | None) -> list[Row]:
         assert isinstance(self._store, PostgresReceiver)
@@ -53,20 +59,42 @@ class OutboxBackend:
         return cursor.execute(full.query, full.parameters, prepare=False)
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        try:
-            # In pipeline mode, rowcount is not available yet, whereas fetchone() waits for the result.
-            return self.execute(connection, _ADD, key, body, to_ascii(resource)).fetchone() is not None
-        except psycopg.ProgrammingError as error:
-            raise translate(resource, error) from error
+        with _translated(resource):
+            if isinstance(connection, psycopg.Connection):
+                # In pipeline mode, rowcount is not available yet, whereas fetchone() waits for the result.
+                return self.execute(connection, _ADD, key, body, to_ascii(resource)).fetchone() is not None
+            if resource not in resources_fenced_by(connection):
+                return False
+            reject_after_end(connection)
+            return bool(executor_of(connection).send(Send((self._insert(resource, key, body),)))[0].rows)
 
-    async def async_add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        full = self._store._protocol.tables.statement(_ADD, key, body, to_ascii(resource))
-        cursor = psycopg.AsyncCursor(connection, row_factory=tuple_row)
-        try:
-            await cursor.execute(full.query, full.parameters, prepare=False)
-            return await cursor.fetchone() is not None
-        except psycopg.ProgrammingError as error:
-            raise translate(resource, error) from error
+    async def async_add(self, adapter: Any, resource: str, key: str, body: bytes) -> bool:
+        """``adapter`` is SQLAlchemy's DB-API adapter, or a psycopg connection."""
+        connection = unwrapped(getattr(adapter, "driver_connection", adapter))
+        insert = self._insert(resource, key, body)
+        with _translated(resource):
+            if isinstance(connection, psycopg.AsyncConnection):
+                cursor = psycopg.AsyncCursor(connection, row_factory=tuple_row)
+                await cursor.execute(insert.query, insert.parameters, prepare=False)
+                return await cursor.fetchone() is not None
+            from ._asyncpg import Asyncpg
+
+            reject_after_end(connection)
+            return bool((await Asyncpg(adapter).send(Send((insert,))))[0].rows)
+
+    def _insert(self, resource: str, key: str, body: bytes) -> Statement:
+        return self._store._protocol.tables.statement(_ADD, key, body, to_ascii(resource))
 
     def resource_of(self, column: bytes) -> str:
         return from_ascii(column.decode())
+
+
+@contextmanager
+def _translated(resource: str) -> Generator[None, None, None]:
+    """Keep the driver's error as the cause, from which the block finds out whether its holder was replaced."""
+    try:
+        yield
+    except ConnectionLost as lost:
+        raise translate(resource, lost) from lost.error
+    except psycopg.Error as error:
+        raise translate(resource, error) from error

@@ -21,13 +21,14 @@ from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _health, _protected_tables, _retirement
 from ._connections import BorrowedConnection, DatabaseArg, connections_of, drive, limit_of
+from ._drivers import status_of
 from ._orm_connection import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
 from ._sessions import block_mode
 from ._settings import Durability, PostgresSettings
-from ._steps import Connection, Steps, status_of
+from ._steps import Connection, Steps
 from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")

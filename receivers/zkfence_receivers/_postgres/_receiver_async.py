@@ -20,13 +20,14 @@ from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _protected_tables
 from ._connections import limit_of
 from ._connections_async import BorrowedConnection, DatabaseArg, connections_of, drive
+from ._drivers import status_of
 from ._orm_connection_async import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
 from ._sessions import block_mode
 from ._settings import Durability, PostgresSettings
-from ._steps import AsyncConnection, Steps, status_of
+from ._steps import AsyncConnection, Steps
 from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")

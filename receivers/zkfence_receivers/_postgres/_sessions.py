@@ -96,7 +96,7 @@ def block_mode(lent: Connection | AsyncConnection, connection: object) -> Genera
     Otherwise a task that outlives its block could add statements to the transaction of the next one.
     """
     try:
-        with begin_mode(lent, "READ ONLY"):
+        with begin_mode(lent, "READ ONLY") if hasattr(lent, "pgconn") else contextlib.nullcontext():
             yield
     finally:
         if lent is not connection:

@@ -13,10 +13,8 @@ from dataclasses import dataclass
 from typing import Any, Final, Self, TypeAlias, TypeVar
 
 import psycopg
-from psycopg.pq import TransactionStatus
 
 from .._sql._lost_responses import ConnectionLost
-from .._sql._orm import AUTOCOMMIT, WRONG_DRIVER
 
 T = TypeVar("T")
 Row: TypeAlias = "list[bytes | None]"
@@ -134,20 +132,6 @@ def check_alive(connection: Connection | AsyncConnection) -> None:
         raise LostWhileIdle(psycopg.OperationalError("the connection was closed while it was idle"))
 
 
-def check_driver(connection: object, kind: type[Connection | AsyncConnection]) -> None:
-    """Raise TypeError if the receiver cannot use an ORM's driver connection."""
-    if not isinstance(connection, kind):
-        wanted = "psycopg 3 (SQLAlchemy: postgresql+psycopg://)"
-        raise TypeError(WRONG_DRIVER.format(wanted, type(connection).__module__))
-    if connection.autocommit:
-        raise TypeError(AUTOCOMMIT)
-
-
-def status_of(connection: Connection | AsyncConnection) -> TransactionStatus:
-    """Return the transaction status, which is ``UNKNOWN`` if the connection is broken."""
-    return TransactionStatus(connection.pgconn.transaction_status)
-
-
 @contextmanager
 def begin_mode(connection: Connection | AsyncConnection, mode: str) -> Generator[None, None, None]:
     """Make psycopg start transactions with ``BEGIN mode``.
@@ -161,14 +145,3 @@ def begin_mode(connection: Connection | AsyncConnection, mode: str) -> Generator
         yield
     finally:
         connection._begin_statement = b""  # psycopg rebuilds it from the connection's settings
-
-
-def is_lost(connection: Connection | AsyncConnection) -> bool:
-    """Return whether the connection is unusable after an error: broken, or interrupted with responses pending."""
-    return connection.closed or status_of(connection) in (TransactionStatus.UNKNOWN, TransactionStatus.ACTIVE)
-
-
-def driver_error(error: Exception) -> psycopg.Error | None:
-    """Return the underlying psycopg error, unwrapping SQLAlchemy and Django exceptions."""
-    cause = error if isinstance(error, psycopg.Error) else getattr(error, "orig", error.__cause__)
-    return cause if isinstance(cause, psycopg.Error) else None

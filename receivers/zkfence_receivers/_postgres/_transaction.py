@@ -6,16 +6,17 @@ import os
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NoReturn
 
 import psycopg
-from psycopg.errors import DivisionByZero, ReadOnlySqlTransaction
+from psycopg.errors import DivisionByZero, InFailedSqlTransaction, ReadOnlySqlTransaction
 from psycopg.pq import TransactionStatus
 
 from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, Unreachable, annotate_outcome
 from .._sql._orm import Joined
 from ..words import Mark, Mode, OutcomeUnknown, ReceiverError, StoreFailed, TransactionEnded
 from ..words._admit import floor_of
+from ._drivers import driver_error, is_reported_on, status_of
 from ._errors import translate
 from ._protocol import PostgresProtocol
 from ._row_lock import IsolationLevel, check_replica, lock
@@ -30,8 +31,6 @@ from ._steps import (
     Send,
     Statement,
     Steps,
-    driver_error,
-    status_of,
 )
 
 _MAX_UPSERT_ROWS: Final = 100  # limits the number of prepared statements, one per row count
@@ -127,21 +126,11 @@ def close_block(
 ) -> Steps[None]:
     """Commit after the user's block has exited normally.
 
-    psycopg errors, such as a deferred constraint or a serialization failure, propagate unchanged after a rollback.
+    The driver's errors, such as a deferred constraint or a serialization failure, propagate unchanged after a rollback.
     """
     resource, status = block.resource, status_of(connection)
     if status is TransactionStatus.INERROR:
-        yield Rollback()
-        try:
-            yield from _resolve_outcome(protocol, block, None, by_user=True)
-        except TransactionEnded as ended:
-            if ended.committed:
-                raise
-        raise StoreFailed(
-            resource,
-            f"{resource!r}: the block continued after a statement failed, so nothing was committed. Let errors "
-            "propagate out of the block, or wrap statements that may fail in conn.transaction()",
-        )
+        yield from _reject_failed(protocol, block)
     if status is TransactionStatus.ACTIVE:
         raise StoreFailed(
             resource,
@@ -157,13 +146,19 @@ def close_block(
     try:
         # The user's SQL may have committed already. Check that in a separate round trip, because after a lost response,
         # that partial commit would be mistaken for the commit of the whole block.
-        if same and connection.pgconn.parameter_status(SENTINEL.encode()) != b"on":
+        if same and not is_reported_on(connection, SENTINEL):
             same = yield from _run_check(Send((Statement(check),)), connection)
         committing = True
         same = same and (yield from _run_check(Commit(check), connection))
     except ConnectionLost as error:
         yield from _resolve_outcome(protocol, block, error, by_user=not committing)
         return
+    except InFailedSqlTransaction:  # asyncpg's status does not show it
+        yield from _reject_failed(protocol, block)
+    except psycopg.Error as error:
+        if hasattr(connection, "pgconn") or error.__cause__ is None:
+            raise
+        raise error.__cause__ from error.__cause__.__cause__  # an ORM recognizes only the errors of its own driver
     if not same:
         yield Rollback()
         yield from _resolve_outcome(protocol, block, None, by_user=True)
@@ -172,12 +167,26 @@ def close_block(
         protocol.cache.put(resource, Mark(stamp.token, stamp.token, stamp.lock, stamp.holder, stamp.op, request.digest))
 
 
+def _reject_failed(protocol: PostgresProtocol, block: PostgresBlock) -> Steps[NoReturn]:
+    yield Rollback()
+    try:
+        yield from _resolve_outcome(protocol, block, None, by_user=True)
+    except TransactionEnded as ended:
+        if ended.committed:
+            raise
+    raise StoreFailed(
+        block.resource,
+        f"{block.resource!r}: the block continued after a statement failed, so nothing was committed. Let "
+        "errors propagate out of the block, or wrap statements that may fail in conn.transaction()",
+    )
+
+
 def _run_check(step: Send | Commit, connection: Connection | AsyncConnection) -> Steps[bool]:
     """Run a step that starts with `before_commit`. Return false if the open transaction is no longer the block's."""
     try:
         yield step
     except DivisionByZero:
-        if status_of(connection) is not TransactionStatus.INERROR:  # raised by a deferred trigger during COMMIT
+        if status_of(connection) is TransactionStatus.IDLE:  # raised by a deferred trigger during COMMIT
             raise
         return False
     return True

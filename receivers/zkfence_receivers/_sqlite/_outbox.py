@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from .._sql._open_blocks import resources_fenced_by
 from ..words import decode_component, encode_component
+from ._errors import translated
 from ._receiver import SqliteReceiver
 
 # Times are UTC, and ``sent`` is the delivery time. After a failure, ``due`` is the time of the next attempt, or
@@ -65,10 +66,11 @@ class OutboxBackend:
         return cursor.execute(statement.replace("%s", "?"), parameters)
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        if resource not in resources_fenced_by(connection) or not connection.in_transaction:
-            return False
-        self._create_table(connection)
-        self.execute(connection, _ADD, key, encode_component(resource), body)
+        with translated(resource):
+            if resource not in resources_fenced_by(connection) or not connection.in_transaction:
+                return False
+            self._create_table(connection)
+            self.execute(connection, _ADD, key, encode_component(resource), body)
         return True
 
     def resource_of(self, column: str) -> str:

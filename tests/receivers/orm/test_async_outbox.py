@@ -8,6 +8,7 @@ import contextlib
 import pytest
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
+from tests.tools.tiers import slow
 from zkfence_receivers import Outbox, ReceiverError, aio
 
 from .tools.databases import Grant, Postgres
@@ -18,18 +19,21 @@ def setup():
     return (Postgres,)
 
 
-@pytest.fixture(params=["psycopg", "AsyncSession", "AsyncConnection"])
+@pytest.fixture(
+    params=["psycopg", "AsyncSession", "AsyncConnection", *slow("AsyncSession-asyncpg", "AsyncConnection-asyncpg")]
+)
 def run(request, db):
     """Return a function that runs ``program(job, outbox)`` and returns the committed entries."""
 
     async def main(program):
         async with contextlib.AsyncExitStack() as stack:
             store = await stack.enter_async_context(aio.PostgresReceiver(db.server.dsn, schema=db.schema))
-            engine = create_async_engine(db.engine_url(None, None))
+            kind, _, driver = request.param.partition("-")
+            engine = create_async_engine(db.engine_url(driver, None), connect_args=db.connect_args(driver))
             stack.push_async_callback(engine.dispose)
             session, grant = None, Grant(7)
             if request.param != "psycopg":
-                opening = AsyncSession(engine) if request.param == "AsyncSession" else engine.connect()
+                opening = AsyncSession(engine) if kind == "AsyncSession" else engine.connect()
                 session = await stack.enter_async_context(opening)
             await program(lambda: store.transaction({"a": grant, "b": grant}, session=session), Outbox(store))
         return db.sql("SELECT resource, body FROM outbox ORDER BY id")

@@ -104,7 +104,7 @@ def test_implicit_commit_inside_savepoint_is_reported(db, orm):
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_writes_after_manual_commit_or_rollback_are_rejected(db, orm, end):
     def write_through_the_driver(target):
-        connection = target if type(orm) is Core else target.connection()
+        connection = target if orm.kind is Core else target.connection()
         connection.execute(text("SELECT 1"))
         connection.connection.cursor().execute("UPDATE things SET value = 111")
 
@@ -171,11 +171,11 @@ def test_unacknowledged_commit_is_resolved(db, proxy, open_orm, lost):
     handle = orm.claim()
     with contextlib.nullcontext() if lost == "reply" else pytest.raises(StoreFailed), orm.block(handle):
         orm.add(2)
-        if type(orm) is not Core:
+        if orm.kind is not Core:
             orm.after_commit(lambda: seen.append(db.things))
         getattr(proxy, f"lose_{lost}")(db.commit)
     assert proxy.lost
-    assert seen == ([{1: 0, 2: 2}] if lost == "reply" and type(orm) is not Core else [])
+    assert seen == ([{1: 0, 2: 2}] if lost == "reply" and orm.kind is not Core else [])
     with orm.block(handle):
         orm.add(3)
     assert set(db.things) == ({1, 2, 3} if lost == "reply" else {1, 3})
@@ -213,7 +213,7 @@ def test_holder_superseded_during_block_gets_stale_token(db, orm, continues):
         orm.kill_connection()
         db.take_over()
         if continues:
-            orm.session.add(Thing(id=3, value=3)) if type(orm) in SESSIONS else orm.add(3)
+            orm.session.add(Thing(id=3, value=3)) if orm.kind in SESSIONS else orm.add(3)
     with orm.block(orm.claim(9)):
         orm.add(4)
     assert db.things == {1: 222, 4: 4}
@@ -244,7 +244,7 @@ def test_broken_idle_connection_is_replaced(db, orm):
 def test_after_commit_hook_can_start_transaction_and_its_database_errors_report_the_commit(db, orm, open_orm):
     grant = Grant(7)
     handle, blocking = orm.claim(grant), db.store.claim("r", grant)
-    other = orm if type(orm) is Django else open_orm(kind=SyncSession)
+    other = orm if orm.kind is Django else open_orm(kind=SyncSession)
 
     def hook():
         assert 2 in db.things
@@ -273,7 +273,7 @@ def test_before_commit_hook_runs_inside_block(db, orm):
         pass
 
     def abort_transaction(session):
-        with contextlib.suppress(sqlalchemy.exc.DataError):
+        with contextlib.suppress(sqlalchemy.exc.DBAPIError):
             session.execute(text("SELECT 1 / 0" if type(db) is Postgres else "ROLLBACK"))
 
     orm.listen("before_commit", abort_transaction)

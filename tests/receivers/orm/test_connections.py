@@ -31,7 +31,7 @@ from .tools.orms import SESSIONS, Core, Django, Mysqlclient, SyncSession, Thing,
 
 
 def test_other_connections_are_read_only_unless_marked_unfenced(db, orm, open_orm):
-    kind = Django if type(orm) is Django else SyncSession
+    kind = Django if orm.kind is Django else SyncSession
     other, audit = open_orm(kind=kind), open_orm(kind=kind, unfenced=True)
 
     def body(_):

@@ -32,15 +32,21 @@ class Joined:
     """The ORM's driver connection without any tracer's proxy, as passed to the fence.
 
     If ``commits`` is false, an outer transaction commits or rolls back later. The fence sets ``lost`` if it leaves the
-    connection unusable.
+    connection unusable. If it sets ``before_statement``, the adapter calls `check_statement` before each statement.
     """
 
     connection: Any
     commits: bool = True
     lost: bool = False
+    owner: Any = None  # SQLAlchemy's Connection
+    before_statement: Callable[[Any], None] | None = None
 
     def __post_init__(self) -> None:
         self.connection = unwrapped(self.connection)
+
+    def check_statement(self, *_: object) -> None:
+        if self.before_statement is not None:
+            self.before_statement(self.connection)
 
 
 Fence: TypeAlias = Callable[[Joined], contextlib.AbstractContextManager[object]]

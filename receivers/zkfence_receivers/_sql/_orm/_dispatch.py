@@ -149,5 +149,7 @@ def async_block_of(given: Any) -> OpenBlock | None:
 
 
 async def async_driver_connection(given: Any) -> Any:
-    """Return the driver connection. This also sends a SAVEPOINT that ``begin_nested()`` has deferred."""
-    return await given.run_sync(driver_connection) if hasattr(given, "run_sync") else given
+    """Return SQLAlchemy's DB-API adapter, or ``given`` itself. Sends a SAVEPOINT that ``begin_nested()`` deferred."""
+    if hasattr(given, "sync_session"):
+        given = await given.connection()
+    return (await given.get_raw_connection()).dbapi_connection if hasattr(given, "run_sync") else given

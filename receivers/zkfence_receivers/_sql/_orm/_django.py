@@ -101,7 +101,14 @@ class DjangoBlock(OrmBlock):
                 stacklevel=2,
             )
 
+    def _check_open(self, execute: Callable[..., Any], *arguments: object) -> Any:
+        self._joined.check_statement()
+        return execute(*arguments)
+
     def _watch(self, listeners: contextlib.ExitStack) -> None:
+        if self._joined.before_statement is not None:
+            self._connection.execute_wrappers.append(self._check_open)
+            listeners.callback(self._connection.execute_wrappers.remove, self._check_open)
         blocks[self._connection] = SavedObjects(self._connection, self.job)
         listeners.callback(blocks[self._connection].close)
 

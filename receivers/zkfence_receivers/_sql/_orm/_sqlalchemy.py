@@ -76,13 +76,15 @@ class ConnectionBlock(OrmBlock):
         self._connection = self._given
         if not self._connection.in_transaction():
             self._connection.begin()
-        return Joined(self._connection.connection.driver_connection)
+        return Joined(self._connection.connection.driver_connection, owner=self._connection)
 
     def _watch(self, listeners: contextlib.ExitStack) -> None:
         _guards[self._given] = _guards[self._connection] = self._guard
         self._guard.connection = self._joined.connection
         # If a failed flush causes the rollback, pass its error to the fence, because it may indicate a stale token.
         _listen(listeners, self._connection, "rollback", lambda _: self._abort_fence(sys.exception()))
+        if self._joined.before_statement is not None:
+            _listen(listeners, self._connection, "before_cursor_execute", self._joined.check_statement)
         if not self._joined.commits:
             return
         # The "commit" event cannot replace the COMMIT, so SQLAlchemy would treat a lost response as a rollback. Patch
@@ -128,7 +130,7 @@ class SessionBlock(ConnectionBlock):
         # No public attribute shows how a session has joined its connection's transaction.
         _, joined, ends_it, _ = self._transaction._connections[self._connection]
         commits = ends_it and not isinstance(joined, NestedTransaction) and not session.twophase
-        return Joined(self._connection.connection.driver_connection, commits)
+        return Joined(self._connection.connection.driver_connection, commits, owner=self._connection)
 
     def _watch(self, listeners: contextlib.ExitStack) -> None:
         super()._watch(listeners)

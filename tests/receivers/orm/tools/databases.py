@@ -21,6 +21,9 @@ class Database:
     def use(self):
         pass
 
+    def connect_args(self, driver):
+        return {}
+
     @property
     def things(self):
         return dict(self.sql("SELECT id, value FROM things"))
@@ -50,8 +53,13 @@ class Postgres(Database, postgres.Bench):
     def engine_url(self, driver, port):
         server, query = self.server, {"options": f"-c search_path={self.schema}"}
         return sqlalchemy.URL.create(
-            "postgresql+psycopg", "postgres", server.password, server.host, port or server.port, "postgres", query
+            f"postgresql+{driver if driver in ('asyncpg', 'psycopg2') else 'psycopg'}",
+            *("postgres", server.password, server.host, port or server.port, "postgres"),
+            query if driver != "asyncpg" else {},
         )
+
+    def connect_args(self, driver):
+        return {"server_settings": {"search_path": self.schema}} if driver == "asyncpg" else {}
 
     def django_settings(self, port):
         url = self.engine_url(None, port)

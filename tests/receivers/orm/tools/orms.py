@@ -4,6 +4,9 @@ object.
 
 import asyncio
 import contextlib
+import functools
+import importlib
+import sys
 import uuid
 from decimal import Decimal
 
@@ -51,6 +54,11 @@ class DjangoThing(models.Model):
 
 
 class Orm:
+    @property
+    def kind(self):
+        """The class whose tests this one runs."""
+        return type(self).__base__ if type(self) in OTHER_DRIVERS else type(self)
+
     def __init__(self, database):
         self.database = database
 
@@ -93,6 +101,7 @@ class Core(Orm):
         self.engine = self.create_engine(
             database.engine_url(self.driver, port),
             execution_options={"zkfence_unfenced": True} if unfenced else {},
+            connect_args=database.connect_args(self.driver),
             **{"pool_size": 1, "max_overflow": 0, **(engine_options or {})},
         )
         self.session = self.open(**options)
@@ -128,6 +137,14 @@ class SyncSession(Core):
 
 class Mysqlclient(SyncSession):
     driver = "mysqldb"
+
+
+class Psycopg2(SyncSession):
+    driver = "psycopg2"
+
+
+class Psycopg2Core(Core):
+    driver = "psycopg2"
 
 
 class Asyncio(SyncSession):
@@ -167,6 +184,10 @@ class Asyncio(SyncSession):
         self.runner.close()
 
 
+class Asyncpg(Asyncio):
+    driver = "asyncpg"
+
+
 class Django(Orm):
     def __init__(self, database, port=None, *, unfenced=False, **options):
         super().__init__(database)
@@ -192,7 +213,34 @@ class Django(Orm):
         del connections[self.alias], connections.databases[self.alias]
 
 
+class DjangoPsycopg2(Django):
+    def __init__(self, database, port=None, **options):
+        super().__init__(database, port, ENGINE=_psycopg2_backend(), **options)
+        assert self.session.Database.__name__ == "psycopg2"
+
+
+@functools.cache
+def _psycopg2_backend():
+    """Django chooses psycopg2 only if it cannot import psycopg, so load a second copy of its backend without it."""
+    package = "django.db.backends.postgresql"
+    original = importlib.import_module(f"{package}.base")
+    usual = {name: module for name, module in sys.modules.items() if name.startswith(package) or name == "psycopg"}
+    try:
+        for name in usual:
+            del sys.modules[name]
+        sys.modules["psycopg"] = None
+        sys.modules["psycopg2_backend.base"] = importlib.import_module(original.__name__)
+        sys.modules["psycopg2_backend"] = sys.modules[package]
+    finally:
+        sys.modules.update(usual)
+        django.db.backends.postgresql = usual[package]
+    return "psycopg2_backend"
+
+
+# Each runs the tests of the ORM that it derives from.
+OTHER_DRIVERS = (Asyncpg, Psycopg2, Psycopg2Core, DjangoPsycopg2)
 SETUPS = [
+    *((Postgres, orm) for orm in OTHER_DRIVERS),
     *((Postgres, orm) for orm in (Core, SyncSession, Asyncio, Django)),
     *((MariaDB, orm) for orm in (Core, SyncSession, Mysqlclient, Django)),
 ]
@@ -211,5 +259,6 @@ def in_tiers(setups):
 
 def only(*orms, on=None):
     """Limit a test to the given ORMs and, with ``on``, to one database."""
+    orms += tuple(each for each in OTHER_DRIVERS if each.__base__ in orms and each not in orms)
     chosen = [each for each in SETUPS if (not orms or each[1] in orms) and on in (None, each[0])]
     return pytest.mark.parametrize("setup", in_tiers(chosen), ids=name_of, indirect=True)

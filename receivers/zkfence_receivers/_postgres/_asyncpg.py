@@ -1,0 +1,149 @@
+"""Executes steps on the asyncpg connection behind SQLAlchemy's DB-API adapter.
+
+The adapter begins a transaction before its first statement, and both it and asyncpg assume that the transaction lasts
+until the adapter ends it. If either were wrong, later statements would commit on their own. So transactions begin
+through the adapter, and `Asyncpg._exchange` resets both when one has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+import asyncpg  # type: ignore[import-untyped]
+import psycopg
+from sqlalchemy.util import greenlet_spawn
+
+from .._sql._lost_responses import ConnectionLost, Unreachable
+from .._sql._open_blocks import unwrapped
+from ._drivers import as_psycopg, converted_errors, query_of, unadapted
+from ._steps import Commit, Reconnect, Result, Send, Statement, Step
+
+_ADAPTER_NAMES: Final = ("_execute_mutex", "_handle_exception", "_start_transaction", "_transaction")
+_CONNECTION_NAMES: Final = ("_get_statement", "_protocol", "_top_xact")
+# The parameter and result types of each query, by connection. The server holds no prepared statement for them.
+_described: Final[WeakKeyDictionary[Any, dict[str, Any]]] = WeakKeyDictionary()
+
+
+class Asyncpg:
+    def __init__(self, adapter: Any) -> None:
+        self._adapter, self._connection = adapter, unwrapped(adapter.driver_connection)
+        for owner, names in ((adapter, _ADAPTER_NAMES), (self._connection, _CONNECTION_NAMES)):
+            if missing := [name for name in names if not hasattr(owner, name)]:
+                raise TypeError(
+                    f"transaction() cannot use this version of {type(owner).__module__}, which lacks "
+                    f"{', '.join(missing)}. Upgrade zkfence, or use postgresql+psycopg://"
+                )
+
+    async def send(self, step: Send) -> list[Result]:
+        if not self._connection.is_in_transaction():
+            async with self._exchange(interruptible=False):
+                self._forget_transaction()
+                if step.isolation is None:
+                    await self._adapter._start_transaction()
+                else:
+                    await self._connection.execute(f"BEGIN ISOLATION LEVEL {step.isolation}")
+        async with self._exchange(interruptible=True):
+            return [await self._execute(statement) for statement in step.statements]
+
+    async def commit(self, step: Commit) -> list[Result]:
+        unconfirmed = []
+
+        def on_notice(connection: object, notice: Any) -> None:  # see `detect_disconnect`
+            if notice.server_source_function == "SyncRepWaitForLSN":
+                unconfirmed.append(notice.message)
+
+        async with self._exchange(interruptible=False):
+            self._connection.add_log_listener(on_notice)
+            try:
+                await self._connection.execute(step.send().statements[0].query.decode())
+            except asyncpg.PostgresError as error:
+                self._adapter._handle_exception(error)  # raises the DB-API error that SQLAlchemy expects from a commit
+            finally:
+                self._connection.remove_log_listener(on_notice)
+        if unconfirmed:
+            raise ConnectionLost(psycopg.OperationalError(unconfirmed[0]))
+        return []
+
+    async def rollback(self) -> None:
+        async with self._exchange(interruptible=False):
+            if self._connection.is_in_transaction():
+                await self._connection.execute("ROLLBACK")
+
+    @staticmethod
+    def lookup(pool: Any) -> Lookup:
+        return Lookup(pool)
+
+    @contextlib.asynccontextmanager
+    async def _exchange(self, *, interruptible: bool) -> AsyncGenerator[None, None]:
+        """Wait for any statement in flight. Close the connection if a failure leaves its state unknown."""
+        async with self._adapter._execute_mutex:
+            with converted_errors(self._connection):
+                try:
+                    yield
+                except BaseException as error:
+                    cancelled = interruptible and isinstance(error, asyncio.CancelledError)  # also on the server
+                    if not (cancelled or isinstance(unadapted(error), asyncpg.PostgresError)):
+                        self._connection.terminate()
+                    raise
+                finally:
+                    if self._connection.is_closed() or not self._connection.is_in_transaction():
+                        self._forget_transaction()
+
+    def _forget_transaction(self) -> None:
+        self._adapter._transaction = self._connection._top_xact = None
+        if hasattr(self._adapter, "_started"):  # SQLAlchemy 2.0
+            self._adapter._started = False
+
+    async def _execute(self, statement: Statement) -> Result:
+        """Send an unnamed statement, which is safe behind a transaction pooler, and bypass the user's codecs.
+
+        asyncpg's public methods can do neither without an additional round trip for every execution.
+        """
+        query = query_of(statement, lambda number, value: f"${number}::{'bytea' if type(value) is bytes else 'text'}")
+        connection, known = self._connection, _described.setdefault(self._connection, {})
+        connection._check_open()
+        if (state := known.get(query)) is None:
+            state = known[query] = await connection._get_statement(
+                query, None, named="", use_cache=False, ignore_custom_codec=True, record_class=asyncpg.Record
+            )
+            state.mark_unprepared()
+        rows, tag, _ = await connection._protocol.bind_execute(state, statement.parameters or (), "", 0, True, None)
+        return Result([[_raw(value) for value in row] for row in rows], tag.decode())
+
+
+def _raw(value: object) -> bytes | None:
+    return value if value is None or isinstance(value, bytes) else str(value).encode()
+
+
+class Lookup:
+    """Looks up an outcome on a new connection of the engine, whose TLS context and credentials libpq cannot use."""
+
+    def __init__(self, pool: Any) -> None:
+        self._pool = pool
+        self._pooled: Any = None
+
+    async def execute(self, step: Step) -> list[Result]:
+        if isinstance(step, Reconnect):
+            await self.finish()
+            try:  # in a separate pool, because the engine's may be exhausted or hold broken connections
+                self._pooled = await greenlet_spawn(self._pool.recreate().connect)
+            except Exception as error:
+                raise Unreachable(as_psycopg(error)) from error
+            self._driver = Asyncpg(self._pooled.dbapi_connection)
+            return []
+        if not isinstance(step, Send):
+            await self._driver.rollback()
+            return []
+        results = await self._driver.send(step)
+        if step.commit or step.autocommit:
+            await self._driver.commit(Commit(b"SELECT"))
+        return results
+
+    async def finish(self) -> None:
+        pooled, self._pooled = self._pooled, None
+        if pooled is not None:
+            await greenlet_spawn(pooled.invalidate)

@@ -1,0 +1,121 @@
+"""What the protocol reads from a connection or an error, for each driver that an ORM may use.
+
+The protocol handles only psycopg's errors. Those of psycopg2 and asyncpg are converted by their SQLSTATE.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import psycopg
+from psycopg.pq import DiagnosticField, TransactionStatus
+
+from .._sql._lost_responses import ConnectionLost
+from .._sql._orm import WRONG_DRIVER
+from ..words import ReceiverError
+from ._steps import Statement
+
+_DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg")
+_PLACEHOLDER: Final = re.compile("%[sb%]")
+
+
+def driver_of(value: object) -> str | None:
+    """Return the name of the driver that a connection or an error belongs to."""
+    packages = (base.__module__.partition(".")[0] for base in type(value).__mro__)
+    return next((name for name in packages if name in _DRIVERS), None)
+
+
+def wrong_driver(connection: object, alternative: str) -> TypeError:
+    return TypeError(WRONG_DRIVER.format(f"psycopg 3 or {alternative}", type(connection).__module__))
+
+
+def status_of(connection: Any) -> TransactionStatus:
+    """Return the transaction status, which is ``UNKNOWN`` if the connection is broken.
+
+    asyncpg reports a failed transaction as ``INTRANS``.
+    """
+    if hasattr(connection, "pgconn"):
+        return TransactionStatus(connection.pgconn.transaction_status)
+    if hasattr(connection, "get_transaction_status"):
+        return (
+            TransactionStatus.UNKNOWN if connection.closed else TransactionStatus(connection.get_transaction_status())
+        )
+    if connection.is_closed():
+        return TransactionStatus.UNKNOWN
+    return TransactionStatus.INTRANS if connection.is_in_transaction() else TransactionStatus.IDLE
+
+
+def is_lost(connection: Any) -> bool:
+    """Return whether the connection is unusable after an error: broken, or interrupted with responses pending."""
+    return status_of(connection) in (TransactionStatus.UNKNOWN, TransactionStatus.ACTIVE)
+
+
+def is_reported_on(connection: Any, setting: str) -> bool:
+    """Return whether the server last reported the setting as ``on``. Performs no I/O."""
+    if hasattr(connection, "pgconn"):
+        return bool(connection.pgconn.parameter_status(setting.encode()) == b"on")
+    if hasattr(connection, "get_parameter_status"):
+        return not connection.closed and connection.get_parameter_status(setting) == "on"
+    return getattr(connection.get_settings(), setting, None) == "on"
+
+
+def reject_after_end(connection: Any) -> None:
+    """Raise if a statement of the block has ended its transaction. psycopg2 and asyncpg do not notice that, and would
+    run all later statements in autocommit mode. `explain_error` replaces this error with `TransactionEnded`.
+    """
+    if status_of(connection) is TransactionStatus.IDLE:
+        message = "this statement was not sent, because the transaction() block has ended its transaction"
+        raise ReceiverError("", message) from psycopg.errors.ReadOnlySqlTransaction(message)
+
+
+def driver_error(error: Exception) -> psycopg.Error | None:
+    """Return the underlying driver error as a psycopg error, unwrapping SQLAlchemy and Django exceptions."""
+    cause: Any = error if driver_of(error) else getattr(error, "orig", error.__cause__)
+    return as_psycopg(cause) if driver_of(unadapted(cause)) else None
+
+
+def unadapted(error: BaseException) -> BaseException:
+    """Return the asyncpg error behind an error of SQLAlchemy's DB-API adapter, or ``error`` itself."""
+    adapted = type(error).__module__ == "sqlalchemy.dialects.postgresql.asyncpg"
+    return (error.__cause__ or error) if adapted else error
+
+
+def as_psycopg(original: Exception) -> psycopg.Error:
+    """Return an equivalent psycopg error. If it is a new one, its cause is ``original``."""
+    if isinstance(original, psycopg.Error):
+        return original
+    error = unadapted(original)
+    state = getattr(error, "pgcode", None) or getattr(error, "sqlstate", None) or ""
+    detail = getattr(getattr(error, "diag", None), "message_detail", None) or getattr(error, "detail", None) or ""
+    try:
+        kind = psycopg.errors.lookup(state)
+    except KeyError:
+        kind = psycopg.OperationalError
+    info: Any = {DiagnosticField.SQLSTATE: state.encode(), DiagnosticField.MESSAGE_DETAIL: detail.encode()}
+    converted = kind(str(error) or type(error).__name__, info=info)
+    converted.__cause__ = original
+    return converted
+
+
+@contextmanager
+def converted_errors(connection: Any) -> Generator[None, None, None]:
+    """Raise the errors of psycopg2 or asyncpg as `ConnectionLost` or as psycopg errors."""
+    try:
+        yield
+    except Exception as error:
+        if is_lost(connection):
+            raise ConnectionLost(as_psycopg(error)) from error
+        if driver_of(unadapted(error)):
+            raise as_psycopg(error) from error
+        raise
+
+
+def query_of(statement: Statement, placeholder: Callable[[int, str | bytes | None], str]) -> str:
+    """Return the statement's SQL, with ``placeholder(number, value)`` in place of each parameter."""
+    if statement.parameters is None:
+        return statement.query.decode()
+    numbered = enumerate(statement.parameters, 1)
+    return _PLACEHOLDER.sub(lambda at: "%" if at[0] == "%%" else placeholder(*next(numbered)), statement.query.decode())
