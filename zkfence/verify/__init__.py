@@ -1,6 +1,6 @@
 """Record a history of lock and receiver operations, and check it for safety violations.
 
-``zkfence verify`` runs the checker. ``zkfence docs verify`` describes the invariants and the history format.
+``zkfence verify`` runs the checker. ``zkfence docs verify`` describes what it verifies.
 
 Source layout, for maintainers:
 

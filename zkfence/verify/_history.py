@@ -1,4 +1,4 @@
-"""Reading and writing history files. ``zkfence docs verify`` describes the format."""
+"""Reading and writing history files. docs/internals/tool-details.md describes the format."""
 
 from __future__ import annotations
 

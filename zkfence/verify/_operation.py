@@ -51,7 +51,7 @@ def _token(event: dict[str, Any], name: str) -> int:
 
 
 class Operation:
-    """An invocation and its outcome. ``zkfence docs verify`` describes the fields.
+    """An invocation and its outcome. docs/internals/tool-details.md describes the fields.
 
     Times are in microseconds on the machine's clock. If the outcome is unknown, ``completed`` is ``2**63``, because the
     request may still arrive.
@@ -139,7 +139,7 @@ _MINIMAL_FIELDS: Final = 3  # number of fields in a minimal completion: event, t
 
 
 class Invariant(StrEnum):
-    """The invariants that are checked. ``zkfence docs verify`` explains each one."""
+    """The invariants that are checked. docs/internals/tool-details.md explains each one."""
 
     TOKEN_UNIQUE = "token-unique"
     TOKEN_RISING = "token-rising"

@@ -74,7 +74,7 @@ class Recorder:
         return cast(R, (RecordedAsyncReceiver if is_async else RecordedReceiver)(self.invoke, inner, store, appending))
 
     def invoke(self, action: str, **fields: object) -> Invocation:
-        """Record the start of an operation that no proxy covers. ``zkfence docs verify`` describes the fields."""
+        """Record the start of an operation that no proxy covers. See docs/internals/tool-details.md for its fields."""
         if self._journal.pid != os.getpid():
             self._journal = Journal(self._folder, self._name)
         return Invocation(self._journal, action, fields)

@@ -66,7 +66,7 @@ class Operator:
 
 def run(bank: Bank, command: str, *, status: int = 0, **options: str) -> str:
     """Run a ``zkfence`` command with the bank's addresses. ``options`` replace the example values of flags."""
-    words = shlex.split(command, comments=True)
+    words = shlex.split(command.replace("\\\n", ""), comments=True)
     assert "--zk" in words, f"the command would use the default hosts: {command}"
     for flag, value in options.items():
         words[words.index(f"--{flag}") + 1] = value
