@@ -5,7 +5,8 @@ blocks share their globals, as in an interactive session, and may use top-level 
 NAME.py` is written to that file. A shell block may end with its expected status: `# exit status 3`.
 
 An HTML comment before a block overrides this. With `<!-- not run: WHY -->`, only the syntax is checked. With `<!--
-keeps running -->`, the block is a server that runs until the end of the page.
+keeps running -->`, the block is a server that runs until the end of the page. With `<!-- before: NAME -->` or
+`<!-- after: NAME -->`, that step of hidden_steps.md runs before or after the block.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ PLACEHOLDERS = {
     "/srv": "tmp_path",
     "/tmp": "tmp_path",
 }
+HIDDEN_STEPS = {step.note: step for step in blocks(Path(__file__).with_name("hidden_steps.md"))}
 
 
 def name_of(page: Path) -> str:
@@ -67,11 +69,21 @@ def test_every_example_works(page: Path, session: Session, request: pytest.Fixtu
     def substitute(name: re.Match[str]) -> str:
         return str(request.getfixturevalue(PLACEHOLDERS[name[0]]))
 
-    for block in blocks(page):
+    for block in with_hidden_steps(page):
         if block.note.startswith("not run: "):
             check_syntax(block)
         else:
             session.run(block, re.sub("|".join(map(re.escape, PLACEHOLDERS)), substitute, block.code))
+
+
+def with_hidden_steps(page: Path) -> Iterator[Block]:
+    for block in blocks(page):
+        when, _, name = block.note.partition(": ")
+        if when == "before":
+            yield HIDDEN_STEPS[name]
+        yield block
+        if when == "after":
+            yield HIDDEN_STEPS[name]
 
 
 def test_documented_make_targets_exist() -> None:

@@ -95,7 +95,7 @@ def test_change_to_large_keys_is_atomic(client, foreign):
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
 def test_documented_javascript_encoder_matches():
-    [expression] = re.findall(r"^encodeURIComponent.*", PAGE, re.MULTILINE)
+    [expression] = re.findall(r"^encodeURIComponent.*\n.*", PAGE, re.MULTILINE)
     name = subprocess.check_output(["node", "-p", f"const name = {json.dumps(NAME)}; {expression}"], text=True).strip()
     assert f"zkfence:{{{name}}}:mark" == keys_of(NAME)[0]
 
