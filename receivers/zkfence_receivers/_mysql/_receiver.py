@@ -295,7 +295,7 @@ class MySQLHandle(Handle):
         The block commits durably when it exits normally. An exception rolls it back and propagates unchanged.
         Savepoints are supported. COMMIT, ROLLBACK and statements that commit implicitly (such as CREATE, ALTER, DROP,
         TRUNCATE and LOCK TABLES) lead to `TransactionEnded`, and the server rejects later writes. If the block raises
-        after a commit, a note is added to its exception.
+        after a commit, a zkfence or driver error becomes `TransactionEnded`, and any other exception gets a note.
 
         If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
         applied, and `OutcomeUnknown` if the outcome cannot be determined.

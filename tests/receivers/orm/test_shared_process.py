@@ -150,10 +150,20 @@ def test_cacheops_invalidates_after_idle_connection_was_replaced(db, run, cacheo
 
 
 @only(Django, on=Postgres)
-def test_lost_update_check_bypasses_query_cache(run):
+def test_lost_update_check_bypasses_query_cache_and_custom_query_set(run):
     run("""
         from django.db.models.sql.compiler import SQLCompiler
-        class Thing(Fields): pass
+
+        class Rewriting(models.QuerySet):  # like django-modeltranslation
+            def values_list(self, *names):
+                return super().values_list("id")
+
+        class Thing(Fields):
+            objects = Rewriting.as_manager()
+
+            class Meta(Fields.Meta):
+                base_manager_name = "objects"
+
         store, cache, execute = open_store(), {}, SQLCompiler.execute_sql
 
         def cached(self, *arguments, **options):  # like django-cachalot
@@ -233,6 +243,24 @@ def test_changed_django_fails_only_its_blocks(db, run, change):
         assert not isinstance(caught.value, RetryableError) and not connection.in_atomic_block
     """)
     assert db.things == {1: 6, 2: 2}
+
+
+@only(Django, on=Postgres)
+def test_interruption_inside_hook_propagates_and_leaves_blocks_usable(run):
+    run("""
+        class Thing(Fields): pass
+        class TimeLimit(Exception): pass
+
+        def interrupt(*_):
+            raise TimeLimit
+
+        store = open_store()
+        with pytest.MonkeyPatch.context() as patch, pytest.raises(TimeLimit):
+            patch.setattr(models.base.ModelState, "zkfence", property(None, interrupt), raising=False)
+            Thing.objects.get()
+        with block(connection):
+            Thing.objects.get().save()
+    """)
 
 
 SQLALCHEMY_CHANGES = {

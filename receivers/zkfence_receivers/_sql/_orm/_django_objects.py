@@ -180,8 +180,9 @@ class SavedObjects:
         model = type(next(iter(written)))
         primary = getattr(model._meta, "pk_fields", [model._meta.pk])
         names = list({field.attname for fields in (primary, *written.values()) for field in fields})
-        query = model._base_manager.filter(pk__in=[each.pk for each in written]).values_list(*names).query
-        compiler = query.get_compiler(connection=connection)
+        query = model._base_manager.filter(pk__in=[each.pk for each in written]).query
+        # A plain QuerySet, because django-modeltranslation's selects other columns than the given ones.
+        compiler = models.QuerySet(model, query).values_list(*names).query.get_compiler(connection=connection)
         with connection.cursor() as cursor:  # bypass query caches, which patch the compiler's execute_sql()
             cursor.execute(*compiler.as_sql())
             found = [dict(zip(names, row, strict=True)) for row in compiler.results_iter([cursor.fetchall()])]

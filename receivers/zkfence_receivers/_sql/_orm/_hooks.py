@@ -35,7 +35,11 @@ class Hooks:
         def call(*arguments: P.args, **options: P.kwargs) -> None:
             try:
                 hook(*arguments, **options)
+            except (RecursionError, MemoryError, OSError):
+                raise
             except Exception as error:
+                if type(error).__module__.partition(".")[0] not in ("builtins", self._orm.lower()):
+                    raise  # from a signal handler, such as Celery's time limit; the ORM has not changed
                 self.failure = self.failure or error
 
         return call
