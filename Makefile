@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
-.PHONY: help setup test-setup full-setup demo test test-all test-current test-fallback test-lowest lint long simulate exhaust mutants mutation-test campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
+.PHONY: help setup test-setup full-setup demo test test-all test-current test-fallback test-lowest lint long simulate exhaust mutants mutation-test campaign soak bounds kill-stores power-loss bench-jobs bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
 # Four processes keep two cores busy while tests wait for servers. Each has separate servers.
@@ -123,6 +123,9 @@ mutation-test: test-setup build/zookeeper.jsa ## Count how many of 40 sampled on
 
 power-loss: full-setup ## Simulate power loss for files, SQLite and Redis on loop devices (needs root)
 	$(BIN)/python scripts/power_loss.py $(ARGS)
+
+bench-jobs: full-setup ## Compare whole fenced jobs with unfenced ones under kazoo's lock (10 minutes)
+	@$(BIN)/python -m benchmarks.jobs $(ARGS)
 
 bench-locks: ## Compare lock performance with kazoo and Curator; writes to build/bench-locks (8 minutes)
 	@scripts/setup.sh bench

@@ -19,11 +19,11 @@ from rich.console import Console
 from rich.progress import Progress
 
 from ._common._arguments import count, seconds
+from ._common._link import slow_link
 from ._common._machine import describe
 from ._common._summary import Summary
 from ._common._worker_process import WorkerFailed
 from ._locks._contender import KAZOO, TEMPORARY
-from ._locks._link import slow_link
 from ._locks._row import ROWS
 from ._locks._servers import Servers
 from ._locks._worker_group import WorkerGroup

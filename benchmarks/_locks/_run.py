@@ -9,8 +9,8 @@ from typing import Final
 
 from zkfence_receivers.testing import LocalRedis
 
+from .._common._link import slow_link
 from .._common._worker_process import WorkerFailed
-from ._link import slow_link
 from ._options import Options
 from ._results import Results, Series
 from ._row import IDLE, POOL, REDIS, Row

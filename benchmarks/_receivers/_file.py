@@ -11,7 +11,7 @@ from typing import ClassVar
 
 from zkfence_receivers import FileReceiver
 
-from ._pair import FOLDER, Location, Pair, Write, claimed_write, whole_job
+from ._pair import FOLDER, Location, Pair, Write, claimed_write
 
 
 class FilePair(Pair):
@@ -57,17 +57,6 @@ class FilePair(Pair):
             yield write
         finally:
             os.close(folder)
-
-
-class FileJobPair(FilePair):
-    name = "file-job"
-    title = "files, whole job"
-    single_client = True
-
-    @contextmanager
-    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
-        with FileReceiver(Path(location["folder"], "fenced")) as store:
-            yield whole_job(store, resource)
 
 
 class SidecarPair(FilePair):

@@ -10,7 +10,7 @@ from zkfence_receivers import MySQLReceiver
 from zkfence_receivers.testing import LocalMariaDB, ServerNotFound
 
 from ._pair import Location, Pair, Write, claimed_write
-from ._sql_jobs import BULK, ProtectedPair, SqlJobPair
+from ._protected import BULK, ProtectedPair
 
 _TABLE: Final = "CREATE TABLE plain (resource varbinary(255) PRIMARY KEY, data longblob NOT NULL) ENGINE = InnoDB"
 _UPSERT: Final = "INSERT INTO plain VALUES (%s, %s) ON DUPLICATE KEY UPDATE data = VALUES(data)"
@@ -49,9 +49,9 @@ class MySQLPair(Pair):
             yield lambda payload: cursor.execute(_UPSERT, (resource, payload))
 
 
-class MySQLJobPair(SqlJobPair, MySQLPair):
-    name = "mysql-job"
-    title = "MariaDB, whole job"
+class MySQLProtectedPair(ProtectedPair, MySQLPair):
+    name = "mysql-protected"
+    title = "MariaDB, job on a protected / unprotected table"
     blob = "longblob"
 
     def receiver(self, location: Location) -> MySQLReceiver:
@@ -61,11 +61,6 @@ class MySQLJobPair(SqlJobPair, MySQLPair):
         connection = self.receiver(location)._connect()
         connection.autocommit(False)  # saves the round trip of BEGIN
         return connection
-
-
-class MySQLProtectedPair(ProtectedPair, MySQLJobPair):
-    name = "mysql-protected"
-    title = "MariaDB, job on a protected / unprotected table"
 
 
 class MySQLBulkPair(MySQLProtectedPair):

@@ -63,11 +63,6 @@ def claim_stamp() -> Stamp:
     return Stamp(Token(time.time_ns()), "bench/lock", uuid.uuid4().hex, op=1)
 
 
-def whole_job(receiver: Receiver, resource: str) -> Write:
-    """Return a function that claims the resource with a new token and then writes to it."""
-    return lambda payload: receiver.claim(resource, claim_stamp()).write(payload)
-
-
 def claimed_write(receiver: Receiver, resource: str, *, shared: bool) -> Write:
     """Claim the resource and return a function that writes to it.
 

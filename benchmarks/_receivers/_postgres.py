@@ -13,7 +13,7 @@ from zkfence_receivers.testing import LocalPostgres, ServerNotFound
 from zkfence_receivers.testing._postgres import find_postgres
 
 from ._pair import Location, Pair, Write, claimed_write
-from ._sql_jobs import BULK, ProtectedPair, SqlJobPair
+from ._protected import BULK, ProtectedPair
 
 _TABLE = "CREATE TABLE IF NOT EXISTS plain (resource text PRIMARY KEY, data bytea NOT NULL)"
 _UPSERT = "INSERT INTO plain VALUES (%s, %s) ON CONFLICT (resource) DO UPDATE SET data = excluded.data"
@@ -51,9 +51,9 @@ class PostgresPair(Pair):
             yield lambda payload: connection.execute(_UPSERT, (resource, payload))
 
 
-class PostgresJobPair(SqlJobPair, PostgresPair):
-    name = "postgres-job"
-    title = "PostgreSQL, whole job"
+class PostgresProtectedPair(ProtectedPair, PostgresPair):
+    name = "postgres-protected"
+    title = "PostgreSQL, job on a protected / unprotected table"
     blob = "bytea"
 
     def receiver(self, location: Location) -> PostgresReceiver:
@@ -61,11 +61,6 @@ class PostgresJobPair(SqlJobPair, PostgresPair):
 
     def connect(self, location: Location) -> Any:
         return psycopg.connect(location["dsn"])
-
-
-class PostgresProtectedPair(ProtectedPair, PostgresJobPair):
-    name = "postgres-protected"
-    title = "PostgreSQL, job on a protected / unprotected table"
 
 
 class PostgresBulkPair(PostgresProtectedPair):

@@ -16,7 +16,7 @@ from zkfence_receivers import RedisReceiver, Stamp
 from zkfence_receivers.testing import LocalRedis, ServerNotFound
 from zkfence_receivers.testing._redis import find_redis_server
 
-from ._pair import Location, Pair, Write, claim_stamp, claimed_write, whole_job
+from ._pair import Location, Pair, Write, claim_stamp, claimed_write
 
 _BATCH: Final = 10
 _PIPELINE_DEPTH: Final = 100
@@ -49,17 +49,6 @@ class RedisPair(Pair):
     def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
         with _client(location) as client:
             yield lambda payload: client.set(f"unfenced:{resource}", payload)
-
-
-class RedisJobPair(RedisPair):
-    name = "redis-job"
-    title = "Redis, whole job"
-    single_client = True
-
-    @contextmanager
-    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
-        with _client(location) as client:
-            yield whole_job(RedisReceiver(client), resource)
 
 
 class RedisBatchPair(RedisPair):

@@ -11,7 +11,6 @@ from pathlib import Path
 from zkfence_receivers import SqliteReceiver
 
 from ._pair import FOLDER, Location, Pair, Write, claimed_write
-from ._sql_jobs import SqlJobPair
 
 _TABLE = "CREATE TABLE IF NOT EXISTS plain (resource TEXT PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID"
 _UPSERT = "INSERT INTO plain VALUES (?, ?) ON CONFLICT (resource) DO UPDATE SET data = excluded.data"
@@ -43,25 +42,3 @@ class SqlitePair(Pair):
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute(_TABLE)
             yield lambda payload: connection.execute(_UPSERT, (resource, payload))
-
-
-class SqliteJobPair(SqlJobPair, SqlitePair):
-    name = "sqlite-job"
-    title = "SQLite, whole job"
-    placeholder = "?"
-
-    @contextmanager
-    def serve(self) -> Iterator[Location]:
-        with super().serve() as location:
-            with closing(self.connect(location)) as connection:
-                # Enable WAL mode now, because two workers would otherwise race to enable it.
-                connection.execute("PRAGMA journal_mode = WAL")
-            yield location
-
-    def receiver(self, location: Location) -> SqliteReceiver:
-        return SqliteReceiver(Path(location["folder"], "jobs.db"))
-
-    def connect(self, location: Location) -> sqlite3.Connection:
-        connection = sqlite3.connect(Path(location["folder"], "jobs.db"), timeout=60)
-        connection.execute("PRAGMA synchronous = FULL")
-        return connection

@@ -1,4 +1,4 @@
-"""Whole-job benchmarks for SQL stores: a new grant and one UPDATE in ``store.transaction(resource, grant)``."""
+"""The cost of protecting a table. Both sides run one UPDATE in ``store.transaction()``, with a new grant."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ from ._pair import Location, Pair, Side, Write, claim_stamp
 BULK: Final = 10_000  # rows
 
 
-class SqlJobPair(Pair):
-    """Base class for SQL job benchmarks. Each side updates all ``per_write`` rows of a separate table."""
+class ProtectedPair(Pair):
+    """Each side updates all ``per_write`` rows of a separate table."""
 
-    baseline = "a transaction with the same UPDATE"
+    baseline = "the same job on an unprotected table"
     single_client = True
-    blob: ClassVar[str] = "blob"
-    placeholder: ClassVar[str] = "%s"
+    blob: ClassVar[str]
 
     @abstractmethod
     def receiver(self, location: Location) -> Any: ...
@@ -29,18 +28,12 @@ class SqlJobPair(Pair):
 
     @contextmanager
     def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
-        with self._jobs(location, Side.FENCED, resource) as write:
+        with self._jobs(location, Side.FENCED, resource, protect=True) as write:
             yield write
 
     @contextmanager
     def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
-        update = self._create_table(location, Side.UNFENCED, resource)
-        with closing(self.connect(location)) as connection:
-
-            def write(payload: bytes) -> None:
-                connection.cursor().execute(update, [payload])
-                connection.commit()
-
+        with self._jobs(location, Side.UNFENCED, resource) as write:
             yield write
 
     @contextmanager
@@ -59,26 +52,10 @@ class SqlJobPair(Pair):
     def _create_table(self, location: Location, table: str, account: str) -> str:
         """Create and populate the table. Return the UPDATE statement to benchmark."""
         with closing(self.connect(location)) as connection:
-            cursor, value = connection.cursor(), self.placeholder
+            cursor = connection.cursor()
             cursor.execute(f"DROP TABLE IF EXISTS {table}")
             cursor.execute(f"CREATE TABLE {table} (id integer PRIMARY KEY, account varchar(64), data {self.blob})")
             rows = [(number, account) for number in range(self.per_write)]
-            cursor.executemany(f"INSERT INTO {table} (id, account) VALUES ({value}, {value})", rows)  # noqa: S608
+            cursor.executemany(f"INSERT INTO {table} (id, account) VALUES (%s, %s)", rows)  # noqa: S608
             connection.commit()
-        return f"UPDATE {table} SET data = {value}" + (" WHERE id = 0" if self.per_write == 1 else "")  # noqa: S608
-
-
-class ProtectedPair(SqlJobPair):
-    """Benchmark of a protected table's trigger overhead. Both sides run fenced jobs."""
-
-    baseline = "the same job on an unprotected table"
-
-    @contextmanager
-    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
-        with self._jobs(location, Side.FENCED, resource, protect=True) as write:
-            yield write
-
-    @contextmanager
-    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
-        with self._jobs(location, Side.UNFENCED, resource) as write:
-            yield write
+        return f"UPDATE {table} SET data = %s" + (" WHERE id = 0" if self.per_write == 1 else "")  # noqa: S608

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import selectors
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -12,7 +13,8 @@ from functools import partial
 @contextmanager
 def slow_link(port: int, round_trip: float) -> Iterator[str]:
     """Yield the address of a proxy to ``port`` that adds ``round_trip`` seconds to each round trip."""
-    with asyncio.Runner() as runner:
+    # epoll would round each delay up to a whole millisecond.
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
         loop = runner.get_loop()
         with closing(
             runner.run(asyncio.start_server(partial(_connect, port, round_trip / 2), "127.0.0.1", 0))
