@@ -5,6 +5,7 @@ import contextlib
 import pytest
 
 from tests.tools.lossy_proxy import Proxy
+from zkfence_receivers.testing import LocalPostgres
 
 from .tools.orms import SETUPS, in_tiers, name_of
 
@@ -12,6 +13,13 @@ from .tools.orms import SETUPS, in_tiers, name_of
 @pytest.fixture(params=in_tiers(SETUPS), ids=name_of)
 def setup(request):
     return request.param
+
+
+@pytest.fixture(scope="session")
+def private_postgres():
+    """A server whose settings a test may change."""
+    with LocalPostgres(config={"max_prepared_transactions": 2, "wal_level": "replica", "max_wal_senders": 2}) as server:
+        yield server
 
 
 @pytest.fixture
@@ -28,7 +36,7 @@ def stack(db):
 
 @pytest.fixture
 def proxy(db, stack):
-    return stack.enter_context(Proxy(db.server.port))
+    return stack.enter_context(Proxy(db.port))
 
 
 @pytest.fixture

@@ -274,7 +274,7 @@ def test_before_commit_hook_runs_inside_block(db, orm):
 
     def abort_transaction(session):
         with contextlib.suppress(sqlalchemy.exc.DBAPIError):
-            session.execute(text("SELECT 1 / 0" if type(db) is Postgres else "ROLLBACK"))
+            session.execute(text("SELECT 1 / 0" if isinstance(db, Postgres) else "ROLLBACK"))
 
     orm.listen("before_commit", abort_transaction)
     with pytest.raises((StoreFailed, TransactionEnded)), orm.block(handle):

@@ -9,7 +9,7 @@ import pytest
 from zkfence_receivers import Outbox, ReceiverError, StaleToken
 
 from .tools.databases import Grant, MariaDB
-from .tools.orms import SESSIONS, Django, SyncSession, only
+from .tools.orms import SESSIONS, Asyncio, Django, SyncSession, only
 
 
 def grants(a=7, b=7):
@@ -89,7 +89,7 @@ def test_django_instance_loaded_before_job_is_checked(db, orm):
     assert db.things == {1: 223}
 
 
-@only(SyncSession, Django)
+@only(SyncSession, Asyncio, Django)
 def test_lost_commit_response_of_first_job_is_resolved(db, proxy, open_orm):
     orm = open_orm(proxy.port)
     with orm.job(grants()):

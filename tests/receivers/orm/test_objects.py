@@ -209,7 +209,7 @@ def test_outdated_django_instance_is_not_saved(db, orm, how):
     with conflict(), orm.block(orm.claim(9)):
         thing.value += 1
         if how == "upsert":
-            unique = ["id"] if type(db) is Postgres else None
+            unique = ["id"] if isinstance(db, Postgres) else None
             orm.objects.bulk_create([thing], update_conflicts=True, update_fields=["value"], unique_fields=unique)
         elif how == "bulk_update":
             orm.objects.bulk_update([thing], ["value"])

@@ -1,6 +1,11 @@
 """A common interface to PostgreSQL and MariaDB. The application table ``things`` starts with one row: id 1, value 0."""
 
+import contextlib
+import uuid
+
 import sqlalchemy
+
+from zkfence_receivers.testing import LocalPgBouncer
 
 from ...mysql.tools import bench as mysql
 from ...postgres.tools import bench as postgres
@@ -13,6 +18,7 @@ TABLE = """CREATE TABLE things (
 class Database:
     def __init__(self, server):
         super().__init__(server)
+        self.port = server.port
         self.use()
         self.sql(TABLE.replace("JSON", self.json))
         self.sql("INSERT INTO things (id, value) VALUES (1, 0)")
@@ -64,6 +70,29 @@ class Postgres(Database, postgres.Bench):
     def django_settings(self, port):
         url = self.engine_url(None, port)
         return {"ENGINE": "django.db.backends.postgresql", "OPTIONS": dict(url.query), **_django_address(url)}
+
+
+class Pooled(Postgres):
+    """The ORM connects through PgBouncer in transaction mode, which accepts no ``search_path`` from its clients."""
+
+    server_fixture = "private_postgres"
+
+    def use(self):
+        super().use()
+        self.sql("ALTER DATABASE postgres SET search_path = {}")
+        self._pooler = contextlib.ExitStack()
+        self.port = self._pooler.enter_context(LocalPgBouncer(self.server)).port
+
+    def engine_url(self, driver, port):
+        return super().engine_url(driver, port or self.port).set(query={})
+
+    def connect_args(self, driver):
+        unique = {"prepared_statement_cache_size": 0, "prepared_statement_name_func": lambda: uuid.uuid4().hex}
+        return unique if driver == "asyncpg" else {}
+
+    def close(self):
+        self._pooler.close()
+        super().close()
 
 
 class MariaDB(Database, mysql.Bench):

@@ -21,7 +21,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, rela
 
 from zkfence_receivers import aio
 
-from .databases import Grant, MariaDB, Postgres
+from .databases import Grant, MariaDB, Pooled, Postgres
 
 if not settings.configured:
     settings.configure()
@@ -96,12 +96,12 @@ class Core(Orm):
     driver = "pymysql"
     create_engine = staticmethod(create_engine)
 
-    def __init__(self, database, port=None, *, unfenced=False, engine_options=None, **options):
+    def __init__(self, database, port=None, *, unfenced=False, engine_options=None, connect_args=None, **options):
         super().__init__(database)
         self.engine = self.create_engine(
             database.engine_url(self.driver, port),
             execution_options={"zkfence_unfenced": True} if unfenced else {},
-            connect_args=database.connect_args(self.driver),
+            connect_args=database.connect_args(self.driver) | (connect_args or {}),
             **{"pool_size": 1, "max_overflow": 0, **(engine_options or {})},
         )
         self.session = self.open(**options)
@@ -240,6 +240,7 @@ def _psycopg2_backend():
 # Each runs the tests of the ORM that it derives from.
 OTHER_DRIVERS = (Asyncpg, Psycopg2, Psycopg2Core, DjangoPsycopg2)
 SETUPS = [
+    *((Pooled, orm) for orm in (Asyncpg, Psycopg2)),
     *((Postgres, orm) for orm in OTHER_DRIVERS),
     *((Postgres, orm) for orm in (Core, SyncSession, Asyncio, Django)),
     *((MariaDB, orm) for orm in (Core, SyncSession, Mysqlclient, Django)),
@@ -260,5 +261,5 @@ def in_tiers(setups):
 def only(*orms, on=None):
     """Limit a test to the given ORMs and, with ``on``, to one database."""
     orms += tuple(each for each in OTHER_DRIVERS if each.__base__ in orms and each not in orms)
-    chosen = [each for each in SETUPS if (not orms or each[1] in orms) and on in (None, each[0])]
+    chosen = [each for each in SETUPS if (not orms or each[1] in orms) and issubclass(each[0], on or object)]
     return pytest.mark.parametrize("setup", in_tiers(chosen), ids=name_of, indirect=True)
