@@ -13,7 +13,6 @@ from .._sql._orm import AUTOCOMMIT, Joined
 from ._connections import BorrowedConnection, ConnectionSource, OwnConnections, detect_disconnect, send
 from ._drivers import driver_of, is_lost, reject_after_end, wrong_driver
 from ._sessions import READ_ONLY
-from ._settings import PostgresSettings
 from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ def executor_of(connection: Any) -> Psycopg | Psycopg2:
 class JoinedConnection:
     """Runs steps on an ORM's connection until its transaction ends, and then on the receiver's connections."""
 
-    def __init__(self, joined: Joined, connections: ConnectionSource, settings: PostgresSettings) -> None:
+    def __init__(self, joined: Joined, connections: ConnectionSource) -> None:
         self._executor = executor_of(joined.connection)
         if joined.connection.autocommit:
             raise TypeError(AUTOCOMMIT)

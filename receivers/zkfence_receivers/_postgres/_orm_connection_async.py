@@ -14,7 +14,6 @@ from ._connections import detect_disconnect
 from ._connections_async import BorrowedConnection, ConnectionSource, OwnConnections, send
 from ._drivers import driver_of, is_lost, reject_after_end, wrong_driver
 from ._sessions import READ_ONLY
-from ._settings import PostgresSettings
 from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, Step
 
 if TYPE_CHECKING:
@@ -51,7 +50,7 @@ def executor_of(connection: Any, owner: Any) -> Psycopg | Asyncpg:
 
 
 class JoinedConnection:
-    def __init__(self, joined: Joined, connections: ConnectionSource, settings: PostgresSettings) -> None:
+    def __init__(self, joined: Joined, connections: ConnectionSource) -> None:
         self._executor = executor_of(joined.connection, joined.owner)
         if joined.owner.connection.dbapi_connection.autocommit:
             raise TypeError(AUTOCOMMIT)

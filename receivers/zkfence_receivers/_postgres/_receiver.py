@@ -269,7 +269,7 @@ class PostgresReceiver(Receiver):
     ) -> Generator[Connection, None, None]:
         protocol, source, resources = self._protocol, self._connections, [request.resource for request in requests]
         with self._limit.slot(resources, counted=joined is None) as slot:
-            runner = JoinedConnection(joined, source, protocol.settings) if joined else BorrowedConnection(source)
+            runner = JoinedConnection(joined, source) if joined else BorrowedConnection(source)
             try:
                 block = drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = runner.get()
@@ -332,7 +332,7 @@ class PostgresHandle(Handle):
         The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. A
         worker that has lost its lock by then gets `StaleToken` or ``LockLost``, with the driver's error as the cause.
 
-        ``session`` is a SQLAlchemy ``Session`` or ``Connection`` (``postgresql+psycopg``), or a Django database
+        ``session`` is a SQLAlchemy ``Session`` or ``Connection`` on psycopg 3 or psycopg2, or a Django database
         connection. Its transaction is fenced and committed, and any error discards its pending changes. See ``zkfence
         docs orm`` for objects that were loaded earlier, other connections and hooks::
 

@@ -175,7 +175,7 @@ class PostgresReceiver(Receiver):
     ) -> AsyncGenerator[AsyncConnection, None]:
         protocol, source, resources = self._protocol, self._connections, [request.resource for request in requests]
         async with self._limit.async_slot(resources, counted=joined is None):
-            runner = JoinedConnection(joined, source, protocol.settings) if joined else BorrowedConnection(source)
+            runner = JoinedConnection(joined, source) if joined else BorrowedConnection(source)
             try:
                 block = await drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = await runner.get()
@@ -217,7 +217,7 @@ class PostgresHandle(Handle):
         """Run your own SQL in a fenced transaction: ``async with handle.transaction() as conn:``.
 
         Works like the synchronous version, but yields a ``psycopg.AsyncConnection``, and ``session`` is a SQLAlchemy
-        ``AsyncSession`` or ``AsyncConnection``. Cancellation rolls the transaction back. If the commit is already in
-        progress, it may still succeed.
+        ``AsyncSession`` or ``AsyncConnection`` on asyncpg or psycopg 3. Cancellation rolls the transaction back. If
+        the commit is already in progress, it may still succeed.
         """
         return self._receiver._transaction(self._job, session, isolation_level)

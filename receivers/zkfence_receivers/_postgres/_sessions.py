@@ -12,6 +12,7 @@ from weakref import WeakSet
 
 import psycopg
 
+from .._sql._open_blocks import unwrapped
 from ._settings import PostgresSettings
 from ._steps import AsyncConnection, Connection, Row, Send, Statement, begin_mode
 
@@ -80,7 +81,7 @@ def alias_of(connection: C) -> C:
     waits for a statement in flight.
     """
     alias = object.__new__(connection.__class__)
-    _copy_attributes(connection, alias)
+    _copy_attributes(unwrapped(connection), alias)
     return alias
 
 
@@ -100,7 +101,7 @@ def block_mode(lent: Connection | AsyncConnection, connection: object) -> Genera
             yield
     finally:
         if lent is not connection:
-            _copy_attributes(lent, connection, _NOT_CARRIED)
+            _copy_attributes(lent, unwrapped(connection), _NOT_CARRIED)
             lent.__class__ = _ended(lent.__class__)  # type: ignore[arg-type]
 
 

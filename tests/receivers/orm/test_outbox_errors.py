@@ -33,7 +33,7 @@ def test_lost_connection_fails_the_block_and_the_session_recovers(db, orm, repla
 
 @pytest.mark.slow
 def test_entry_after_rollback_statement_is_rejected(db, orm):
-    with pytest.raises(Exception, match="rolled back|not in a transaction") as caught, orm.block(orm.claim()):
+    with pytest.raises(Exception, match=r"rolled back|not in a transaction") as caught, orm.block(orm.claim()):
         orm.run("ROLLBACK")
         add(db, orm)
     assert isinstance(caught.value, TransactionEnded) or not isinstance(db, Postgres)

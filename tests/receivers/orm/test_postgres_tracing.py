@@ -1,6 +1,6 @@
 """Blocks work on PostgreSQL connections that a tracer instruments, or wraps in a proxy."""
 
-# ruff: noqa: PT012  # the exception is raised when the block exits
+# the exception is raised when the block exits
 
 import asyncio
 import importlib
