@@ -24,8 +24,8 @@ def waiting(owner=8) -> Any:
         Layout("/zkfence"), "a", "guid", b"{}", state=AttemptState.QUEUED, epoch=1, path=path(1), czxid=6, session_id=7,
         connection=SessionView.connection,
     )  # fmt: skip
-    facts = CachedLock(Namespace(SEAL, "id", 0), 1, older_epochs_empty=True)
-    steps = Queue(attempt, SessionView(), facts, 1, wait=True, ceiling=9).run(Node(b"", Stat(3, numChildren=2)))
+    cached = CachedLock(Namespace(SEAL, "id", 0), 1, older_epochs_empty=True)
+    steps = Queue(attempt, SessionView(), cached, 1, wait=True, ceiling=9).run(Node(b"", Stat(3, numChildren=2)))
     next(steps)
     assert steps.send(replies(Node(b'{"handoff":1}', Stat(5, owner)))) == WaitChanged()
     return steps

@@ -152,7 +152,7 @@ class Checker:
             self.zombies += 1  # already lost when granted, so fencing must reject it
             return holding
         identity = load_identity("/z", self._leader.tree["/z"].data)
-        if namespace != identity.id and not (namespace in identity.former and token.epoch <= identity.floor):
+        if namespace != identity.id and not (namespace in identity.former and token.epoch <= identity.cutoff):
             raise Violation("a grant names its namespace", f"{worker} has the id of another one")
         prefix = granted.attempt.kind.prefix
         for other in ("x-",) if prefix == "r-" else ("x-", "r-"):
@@ -212,12 +212,12 @@ class Checker:
         return not is_blocked(tree, attempt, number, self._ceiling, gone)
 
     def _check_opening(self, worker: str, attempt: Attempt) -> None:
-        """Check that the counter path's epoch was issued and is above the floor of the last repair."""
+        """Check that the counter path's epoch was issued and is above the cutoff of the last repair."""
         states = self._leader.states
         tree = states[states[attempt.czxid][attempt.counter].czxid]
-        floor = load_identity("/z", tree["/z"].data).floor
-        if not floor < attempt.epoch <= int(tree["/z/epoch"].data):
-            raise Violation("a lock opens between the floor and /epoch", f"{worker} has {attempt.path}")
+        cutoff = load_identity("/z", tree["/z"].data).cutoff
+        if not cutoff < attempt.epoch <= int(tree["/z/epoch"].data):
+            raise Violation("a lock opens between the cutoff and /epoch", f"{worker} has {attempt.path}")
         counter = tree[attempt.counter]
         if counter.is_container and not counter.cversion and not self._is_rollover(counter.czxid):
             raise Violation("a temporary lock is removed", f"{attempt.counter} was created without a child")

@@ -143,8 +143,8 @@ class Client:
                 operation = request[0]
                 if isinstance(operation, core.Get) and operation.seal and not isinstance(result, Exception):
                     self._unbroken.add(operation.seal)
-                if isinstance(operation, core.Get) and operation.under and not isinstance(result, Exception):
-                    self._seals_by_path.setdefault(operation.path, []).append(operation.under)
+                if isinstance(operation, core.Get) and operation.deletion_seal and not isinstance(result, Exception):
+                    self._seals_by_path.setdefault(operation.path, []).append(operation.deletion_seal)
                 request[1].set_result(request[2], result)
             if link.out and world.rng.happens(world.profile.interleave_rate):
                 world.timeline.after(self._delay(), self._deliver, link)

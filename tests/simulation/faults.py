@@ -19,7 +19,7 @@ from zkfence._core._layout import (
     parse_node_name,
     sequence_of,
 )
-from zkfence._core._repair import list_lock_nodes, raise_floor
+from zkfence._core._repair import list_lock_nodes, raise_cutoff
 from zkfence._core._tidy import remove_idle
 from zkfence._errors import EpochExhausted, NamespaceDamaged, RepairRefused
 
@@ -178,10 +178,10 @@ class Faults:
         leader = self._world.leader
         epoch = leader.tree.get(LAYOUT.epoch)
         if epoch is not None and int(epoch.data) + 100 < EPOCHS:
-            floor = int(epoch.data) + 100
-            identity = replace(load_identity(LAYOUT.namespace, leader.tree[LAYOUT.namespace].data), floor=floor)
+            cutoff = int(epoch.data) + 100
+            identity = replace(load_identity(LAYOUT.namespace, leader.tree[LAYOUT.namespace].data), cutoff=cutoff)
             name = core.SetData(LAYOUT.namespace, identity.to_data())
-            leader.write(core.Multi((name, core.SetData(LAYOUT.epoch, b"%d" % floor))), 0)
+            leader.write(core.Multi((name, core.SetData(LAYOUT.epoch, b"%d" % cutoff))), 0)
             self._world.follow()
 
     def lose_ensemble(self, task: Task) -> None:
@@ -201,7 +201,7 @@ class Faults:
 
     def _adopting(self, loss: Loss) -> Steps:
         with suppress(core.SessionLost, NamespaceDamaged, RepairRefused, EpochExhausted):
-            yield from raise_floor(LAYOUT, loss.epoch, loss.id, force=True)
+            yield from raise_cutoff(LAYOUT, loss.epoch, loss.id, force=True)
 
     def tidy(self, task: Task) -> None:
         """Remove idle locks, using this worker's connection."""

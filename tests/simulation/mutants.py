@@ -147,7 +147,7 @@ MUTANTS: Final = (
         "a lock that is made again begins with epoch 1",
         {
             _epochs._EpochLookup._swap: {"max(issued, self._occupied) + 1": "1 if lock_node is None else issued + 1"},
-            _epochs._EpochLookup._use_or_open: {"if facts.epoch > issued": "if False"},
+            _epochs._EpochLookup._use_or_open: {"if cached.epoch > issued": "if False"},
         },
     ),
     Mutant(
@@ -164,7 +164,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "does not look at older epochs",
-        {_queue.Queue._read_snapshot: {"() if facts.older_epochs_empty else": "() if True else"}},
+        {_queue.Queue._read_snapshot: {"() if cached.older_epochs_empty else": "() if True else"}},
     ),
     Mutant(
         "a namespace that is made again has its old id",
@@ -210,20 +210,20 @@ MUTANTS: Final = (
     ),
     Mutant(
         "cache: the seal is not checked after the create",
-        {_acquire.Acquisition._try_once: {"if facts.is_sealed(session):": "if True:"}},
+        {_acquire.Acquisition._try_once: {"if cached.is_sealed(session):": "if True:"}},
     ),
     Mutant(
         "cache: a listing is trusted after the seal broke",
         {
             _queue.Queue._read_snapshot: {
-                " and facts.is_sealed(self._session)": "",
-                "elif not facts.is_sealed(self._session):": "elif False:",
+                " and cached.is_sealed(self._session)": "",
+                "elif not cached.is_sealed(self._session):": "elif False:",
             }
         },
     ),
     Mutant(
         "cache: a lock is assumed to have one counter path",
-        {_epochs.facts_of: {"node.stat.numChildren == 1": "True"}},
+        {_epochs.cache_entry: {"node.stat.numChildren == 1": "True"}},
     ),
     Mutant(
         "handoff: from a contender that was not first",
@@ -251,7 +251,7 @@ MUTANTS: Final = (
         "handoff: from a closing session to itself",
         {
             _queue.Queue._watch: {" and owner != self._attempt.session_id": ""},
-            _queue.Queue.__init__: {" and not facts.prediction.is_alone": ""},
+            _queue.Queue.__init__: {" and not cached.prediction.is_alone": ""},
         },
     ),
     Mutant(
@@ -403,11 +403,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "floor: a former id's marks are deleted before the floor has passed the adoption",
-        {vars(_floor.Floor)["retirable_ids"].fget: {"self.epoch > self.identity.floor": "True"}},
+        {vars(_floor.Floor)["retirable_ids"].fget: {"self.epoch > self.identity.cutoff": "True"}},
     ),
     Mutant(
         "floor: a former id is closed while it has holders",
-        {_floor.Floor.by_id: {"min(self.epoch, self.identity.floor + 1)": "self.identity.floor + 1"}},
+        {_floor.Floor.by_id: {"min(self.epoch, self.identity.cutoff + 1)": "self.identity.cutoff + 1"}},
     ),
     Mutant(
         "tokens are compared as floats",

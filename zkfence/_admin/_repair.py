@@ -24,15 +24,15 @@ from .._core._operations import BATCH, Get, NoNode, SessionLost, Steps, read, un
 from .._core._pipeline import pipeline
 from .._core._repair import (
     NamespaceState,
-    RetireResult,
-    RetireStatus,
+    RaiseResult,
+    RaiseStatus,
     ephemeral_only,
     list_lock_nodes,
     objections,
     plan_raise,
-    raise_floor,
+    raise_cutoff,
+    raise_lock,
     read_namespace,
-    retire,
 )
 from .._errors import LockError, NotConnected, RepairRefused
 from .._locks._lock_base import fresh_id
@@ -111,7 +111,7 @@ def plan(
     before = _run(session, lambda: read_namespace(layout))
     after = plan_raise(layout, before, above.epoch, namespace_id)
     locks = _run(session, lambda: list_lock_nodes(layout)) if before is not None else ()
-    due, remaining = _retire_all(session, layout, locks, after.identity.floor, on_progress, dry_run=True)
+    due, remaining = _raise_all(session, layout, locks, after.identity.cutoff, on_progress, dry_run=True)
     return _report(above, layout, before, after, len(locks), due, [*remaining.values()], objections(before, after))
 
 
@@ -138,11 +138,11 @@ def repair(
     layout, session = Layout(namespace), _session_of(client, namespace_id)
     before = _run(session, lambda: read_namespace(layout))
     after = _run(
-        session, lambda: raise_floor(layout, above.epoch, namespace_id, force=force), session.inherited_acl(layout)
+        session, lambda: raise_cutoff(layout, above.epoch, namespace_id, force=force), session.inherited_acl(layout)
     )
-    floor = after.identity.floor
+    cutoff = after.identity.cutoff
     locks = _run(session, lambda: list_lock_nodes(layout))
-    retired, obstructed = _retire_all(session, layout, locks, floor, on_progress)
+    raised, obstructed = _raise_all(session, layout, locks, cutoff, on_progress)
     busy: list[Remaining] = []
     remaining: list[Remaining] = []
     for node, each in obstructed.items():
@@ -153,22 +153,22 @@ def repair(
     for index, each in enumerate(busy):
         on_waiting(each)
         left = deadline - session.now()
-        found: RetireResult | Remaining = each
+        found: RaiseResult | Remaining = each
         if left > 0:
             share = max(_MIN_WAIT, left / (len(busy) - index))
-            found = _retire_as_holder(session, layout, each, floor, session.now() + share)
+            found = _raise_as_holder(session, layout, each, cutoff, session.now() + share)
         if isinstance(found, Remaining):
             held[encode_component(each.lock_name)] = found
-        elif found.status is RetireStatus.RETIRED:
-            retired += 1
+        elif found.status is RaiseStatus.RAISED:
+            raised += 1
     # With many busy locks, each wait above is short. Retry, because most have been released in the meantime.
-    released, obstructed = _retire_all(session, layout, list(held), floor)
-    retired += released
+    released, obstructed = _raise_all(session, layout, list(held), cutoff)
+    raised += released
     remaining += [held[node] for node in obstructed]
-    done = _report(above, layout, before, after, len(locks), retired, remaining)
+    done = _report(above, layout, before, after, len(locks), raised, remaining)
     audit(
         "namespace %s, id %s (was %s), raised above token %s: last epoch %d (was %s), %d locks retired, %d remaining",
-        namespace, done.namespace_id, done.former_id, above.dotted, done.epoch, done.former_epoch, retired,
+        namespace, done.namespace_id, done.former_id, above.dotted, done.epoch, done.former_epoch, raised,
         len(remaining),
     )  # fmt: skip
     return done
@@ -197,7 +197,7 @@ def _report(
     before: NamespaceState | None,
     after: NamespaceState,
     locks: int,
-    retired: int,
+    raised: int,
     remaining: Sequence[Remaining],
     concerns: Sequence[str] = (),
 ) -> Repair:
@@ -209,7 +209,7 @@ def _report(
         before.issued if before else None,
         after.issued,
         locks,
-        retired,
+        raised,
         tuple(remaining),
         tuple(concerns),
     )
@@ -225,35 +225,35 @@ def _run(session: Session, steps: Callable[[], Steps[T]], acl: AclSource = None)
             continue
 
 
-def _retire_all(
+def _raise_all(
     session: Session,
     layout: Layout,
     nodes: Sequence[str],
-    floor: int,
+    cutoff: int,
     on_progress: Progress = no_progress,
     *,
     dry_run: bool = False,
 ) -> tuple[int, dict[str, Remaining]]:
-    """Retire the epochs of the given locks. Return how many were retired, and the remaining locks by node name."""
+    """Raise the epochs of the given locks. Return how many were raised, and the remaining locks by node name."""
     count = 0
     remaining = {}
     for batch in in_batches(nodes, on_progress):
-        findings = _retire(session, [f"{layout.locks}/{node}" for node in batch], floor, dry_run=dry_run)
+        findings = _raise_batch(session, [f"{layout.locks}/{node}" for node in batch], cutoff, dry_run=dry_run)
         for node, found in zip(batch, findings, strict=True):
             if isinstance(found, Remaining):
                 remaining[node] = found
-            elif found.status is not RetireStatus.ABOVE:
+            elif found.status is not RaiseStatus.ABOVE:
                 count += 1
     return count, remaining
 
 
-def _retire(
-    session: Session, locks: Sequence[str], floor: int, *, dry_run: bool = False
-) -> list[RetireResult | Remaining]:
-    """Retire the epochs of one batch of locks. A lock that fails yields `Remaining` and does not affect the others."""
+def _raise_batch(
+    session: Session, locks: Sequence[str], cutoff: int, *, dry_run: bool = False
+) -> list[RaiseResult | Remaining]:
+    """Raise the epochs of one batch of locks. A lock that fails yields `Remaining` and does not affect the others."""
 
-    def steps(lock: str) -> Steps[RetireResult | Remaining]:
-        return (yield from _explain(lock, (yield from retire(lock, floor, dry_run=dry_run))))
+    def steps(lock: str) -> Steps[RaiseResult | Remaining]:
+        return (yield from _explain(lock, (yield from raise_lock(lock, cutoff, dry_run=dry_run))))
 
     results = _run(session, lambda: pipeline([steps(lock) for lock in locks]))
     return [
@@ -262,10 +262,10 @@ def _retire(
     ]
 
 
-def _retire_as_holder(
-    session: Session, layout: Layout, busy: Remaining, floor: int, deadline: float
-) -> RetireResult | Remaining:
-    """Acquire the lock and retire its epoch while holding it. Return ``busy`` if the deadline passes first."""
+def _raise_as_holder(
+    session: Session, layout: Layout, busy: Remaining, cutoff: int, deadline: float
+) -> RaiseResult | Remaining:
+    """Acquire the lock and raise its epoch while holding it. Return ``busy`` if the deadline passes first."""
     guid = fresh_id()
     # An operator's default_acl may not include the workers, which must be able to read this node.
     acl = session.inherited_acl(layout) or READ_ACL_UNSAFE
@@ -273,13 +273,13 @@ def _retire_as_holder(
     info = {"host": "", "pid": 0, "info": "zkfence repair", "since": round(time.time(), 3)}
     attempt = Attempt(layout, busy.lock_name, guid, dump(guid=guid, **info), reserve=session.reserve)
     lock = attempt.lock_path
-    found: RetireResult | Remaining | None = busy
+    found: RaiseResult | Remaining | None = busy
     try:
         try:
             with Driver(session, deadline, acl) as driver:
                 acquisition = Acquisition(attempt, session, fresh_id=fresh_id)
                 granted = driver.run(with_acl(acl, ephemeral_only(acquisition.run())))
-                found = driver.run(retire(lock, floor, attempt)) if granted else None
+                found = driver.run(raise_lock(lock, cutoff, attempt)) if granted else None
         except NotConnected:
             raise
         except (DeadlinePassed, SessionLost):
@@ -291,12 +291,12 @@ def _retire_as_holder(
         leave_later(session, [attempt])
         raise
     if found is None:  # the lock's queue no longer exists
-        return _retire(session, [lock], floor)[0]
+        return _raise_batch(session, [lock], cutoff)[0]
     return found if isinstance(found, Remaining) else _run(session, partial(_explain, lock, found))
 
 
-def _explain(lock: str, finding: RetireResult) -> Steps[RetireResult | Remaining]:
-    if finding.status is not RetireStatus.BUSY:
+def _explain(lock: str, finding: RaiseResult) -> Steps[RaiseResult | Remaining]:
+    if finding.status is not RaiseStatus.BUSY:
         return finding
     (node,) = yield from read(Get(finding.obstacle))
     why = "it was in use a moment ago" if isinstance(node, NoNode) else _describe_contender(unwrap(node).data)

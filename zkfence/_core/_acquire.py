@@ -95,43 +95,45 @@ class Acquisition:
     def _try_once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
         # A new ACL needs the full lookup, which loads inherited ACLs.
-        facts = session.cache.lock(attempt.lock_path) or (
+        cached = session.cache.lock(attempt.lock_path) or (
             yield from find_epoch(attempt, session, self._fresh_id, guess=not self._reads_own)
         )
         tries = 1
         while True:
-            snapshot = None if attempt.path else (yield from self._create_node(facts))
+            snapshot = None if attempt.path else (yield from self._create_node(cached))
             number = sequence_of(attempt.path) if attempt.path else -1
             if 0 <= number < self._ceiling:
                 break
             session.cache.forget_lock(attempt.lock_path)
             yield from pace(tries := tries + 1)
-            facts = yield from find_epoch(attempt, session, self._fresh_id, closed=facts.epoch)
-            if attempt.path and attempt.epoch != facts.epoch:  # another client rolled the lock: delete the stale node
+            cached = yield from find_epoch(attempt, session, self._fresh_id, closed=cached.epoch)
+            if attempt.path and attempt.epoch != cached.epoch:  # another client rolled the lock: delete the stale node
                 yield from ensure_deleted(attempt.path, attempt.czxid)
                 attempt.clear_node()
-        if facts.is_sealed(session):
-            facts = session.cache.add_lock(attempt.lock_path, facts)
+        if cached.is_sealed(session):
+            cached = session.cache.add_lock(attempt.lock_path, cached)
         else:  # the namespace may have been recreated, so bypass the cache and read the node again
             attempt.connection = None
-            facts = CachedLock((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
-        facts.prediction.record(number)
+            cached = CachedLock((yield from find_namespace(attempt.layout, session, self._fresh_id)), cached.epoch)
+        cached.prediction.record(number)
         must_read = self._reads_own and attempt.connection is None
-        if not must_read and self._is_first(facts, number, snapshot) and is_session_confirmed(session):
-            return grant(attempt, session, facts, number)
-        return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(snapshot))
+        if not must_read and self._is_first(cached, number, snapshot) and is_session_confirmed(session):
+            return grant(attempt, session, cached, number)
+        return (
+            yield from Queue(attempt, session, cached, number, wait=self._wait, ceiling=self._ceiling).run(snapshot)
+        )
 
-    def _is_first(self, facts: CachedLock, number: int, counter: Node | None) -> bool:
+    def _is_first(self, cached: CachedLock, number: int, counter: Node | None) -> bool:
         """Return whether the lock was free. ``pzxid`` shows whether an only child is the attempt's node."""
         is_alone = counter is not None and counter.stat.numChildren == 1 and counter.stat.pzxid == self._attempt.czxid
-        return facts.older_epochs_empty and (is_alone or number == 0)
+        return cached.older_epochs_empty and (is_alone or number == 0)
 
-    def _create_node(self, facts: CachedLock) -> Steps[Node | None]:
+    def _create_node(self, cached: CachedLock) -> Steps[Node | None]:
         """Create the attempt's node and read the counter path in one batch.
 
         Return the counter path's node if it was read. If ``attempt.path`` stays empty, the counter path does not exist.
         """
-        attempt, epoch = self._attempt, facts.epoch
+        attempt, epoch = self._attempt, cached.epoch
         counter = counter_path(attempt.lock_path, epoch)
         create = Create(f"{counter}/{attempt.kind.prefix}", attempt.data, contender=True)
         reads = (Get(counter), Get(attempt.lock_path)) if attempt.temporary else (Get(counter),)

@@ -43,7 +43,7 @@ class Attempt:
     session_id: int = 0
     connection: int | None = None  # the connection on which the node is watched
     lost_creates: bool = False  # a create without a response may still be applied, producing a second node
-    facts: CachedLock | None = None  # the cached lock state at the time of the grant
+    cached: CachedLock | None = None  # the cached lock state at the time of the grant
     marker: str = ""  # the path of a marker node that may exist; see `_shared_epoch`
     watermark: int | None = None  # written on release: all contenders up to this number have left
     quota: NodeQuota | None = None
@@ -75,7 +75,7 @@ class Attempt:
 
     def owns_path(self, session: SessionView) -> bool:
         """Return whether it is certain that no other client's node has replaced the one at ``path``."""
-        return self.connection == session.connection or (self.facts is not None and self.facts.is_sealed(session))
+        return self.connection == session.connection or (self.cached is not None and self.cached.is_sealed(session))
 
     def queued(self, created: Created, session_id: int | None) -> None:
         """Record the created node. An equal ``session_id`` is stored instead of the stat's copy, to save memory."""
@@ -91,7 +91,7 @@ class Attempt:
 
     def clear_node(self) -> None:
         """Record that the node no longer exists. ``lost_creates`` is kept, since a delayed create can still succeed."""
-        self.state, self.path, self.watermark, self.facts = AttemptState.IDLE, "", None, None
+        self.state, self.path, self.watermark, self.cached = AttemptState.IDLE, "", None, None
         if self.quota is not None:
             self.quota.cancel(self)
 

@@ -79,21 +79,21 @@ class Cache:
     def lock(self, path: str) -> CachedLock | None:
         try:
             self._locks.move_to_end(path)
-            facts = self._locks[path]
+            cached = self._locks[path]
         except KeyError:
             return None
-        return facts if facts.is_sealed(self._session) else None
+        return cached if cached.is_sealed(self._session) else None
 
-    def add_lock(self, path: str, facts: CachedLock) -> CachedLock:
+    def add_lock(self, path: str, cached: CachedLock) -> CachedLock:
         """Cache the lock, unless a concurrent acquisition already did. Return the cached entry."""
         known = self.lock(path)
-        if known is not None and known.namespace is facts.namespace and known.epoch == facts.epoch:
+        if known is not None and known.namespace is cached.namespace and known.epoch == cached.epoch:
             return known
-        self._locks[path] = facts
+        self._locks[path] = cached
         with suppress(KeyError):
             while len(self._locks) > CAPACITY:
                 self._locks.popitem(last=False)
-        return facts
+        return cached
 
     def forget_lock(self, path: str) -> None:
         self._locks.pop(path, None)

@@ -67,7 +67,7 @@ _WARN_AT: Final = EPOCHS // 2
 _MAX_PENDING: Final = 2**20  # a larger difference between versions means that the cached one is very old
 
 
-def facts_of(namespace: Namespace, lock: str, node: Node) -> CachedLock:
+def cache_entry(namespace: Namespace, lock: str, node: Node) -> CachedLock:
     """Build a cache entry from the lock's node. With only one child, the lock has no older counter paths."""
     return CachedLock(namespace, load_lock_epoch(lock, node.data), older_epochs_empty=node.stat.numChildren == 1)
 
@@ -86,8 +86,8 @@ def find_epoch(
     node, did not exist. If that epoch is still current, the lock is rolled, which deletes that node. Any other opening
     creates the attempt's node.
     """
-    facts = (yield from _guess(attempt, session)) if guess else None
-    return facts or (yield from _EpochLookup(attempt, session, closed).run(fresh_id))
+    cached = (yield from _guess(attempt, session)) if guess else None
+    return cached or (yield from _EpochLookup(attempt, session, closed).run(fresh_id))
 
 
 def _guess(attempt: Attempt, session: SessionView) -> Steps[CachedLock | None]:
@@ -97,8 +97,8 @@ def _guess(attempt: Attempt, session: SessionView) -> Steps[CachedLock | None]:
     if not namespace.issued:
         return (yield from open_shared(attempt, session, namespace)) if attempt.temporary else None
     (node,) = yield from read(Get(attempt.lock_path))
-    facts = facts_of(namespace, attempt.lock_path, node) if isinstance(node, Node) else None
-    return facts if facts is not None and facts.epoch <= namespace.issued else None
+    cached = cache_entry(namespace, attempt.lock_path, node) if isinstance(node, Node) else None
+    return cached if cached is not None and cached.epoch <= namespace.issued else None
 
 
 class _EpochLookup:
@@ -113,8 +113,8 @@ class _EpochLookup:
         self._occupied = 0  # an epoch to skip, because a foreign node occupies its counter path
 
     def run(self, fresh_id: Callable[[], str]) -> Steps[CachedLock]:
-        facts, tries = None, 0
-        while facts is None:
+        cached, tries = None, 0
+        while cached is None:
             yield from pace(tries := tries + 1)
             namespace = yield from find_namespace(self._layout, self._session, fresh_id)
             epoch_node, lock_node, closed = yield from self._read()
@@ -123,8 +123,8 @@ class _EpochLookup:
                 continue
             existing = None if isinstance(lock_node, NoNode) else unwrap(lock_node)
             with suppress(ConnectionLost):  # the next read shows whether the transaction was applied
-                facts = yield from self._use_or_open(namespace, unwrap(epoch_node), existing, closed)
-        return facts
+                cached = yield from self._use_or_open(namespace, unwrap(epoch_node), existing, closed)
+        return cached
 
     def _read(self) -> Steps[tuple[Any, Any, int | None]]:
         """Return the ``/epoch`` node, the lock's node, and the closed epoch if its path is still unusable."""
@@ -148,12 +148,12 @@ class _EpochLookup:
         issued = load_epoch(self._layout.epoch, epoch_node.data)
         namespace.issued = 0 if lock_node is None else issued
         if lock_node is not None:
-            facts = facts_of(namespace, self._lock, lock_node)
-            if facts.epoch > issued and lock_node.data != PLACEHOLDER:
-                yield from _check_issued(self._attempt, facts.epoch)
+            cached = cache_entry(namespace, self._lock, lock_node)
+            if cached.epoch > issued and lock_node.data != PLACEHOLDER:
+                yield from _check_issued(self._attempt, cached.epoch)
                 return None
-            if facts.epoch != closed:
-                return facts
+            if cached.epoch != closed:
+                return cached
         if issued >= _WARN_AT and not namespace.has_warned:
             namespace.has_warned = True
             message = "namespace %s has used %d of its %d epochs; `zkfence check` estimates the time left"

@@ -1,6 +1,6 @@
 """Computing the floor for retiring marks: the lowest epoch that a current or future grant can have.
 
-The proof is in docs/internals/protocol.md, "Retiring marks". The floor of a repair, in `_repair`, is unrelated.
+The proof is in docs/internals/protocol.md, "Retiring marks".
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Floor(NamedTuple):
         selects, such a floor can be repaired if the adoption was a mistake.
         """
         current = self.identity.id
-        epochs = {each: min(self.epoch, self.identity.floor + 1) for each in self.identity.former if each != current}
+        epochs = {each: min(self.epoch, self.identity.cutoff + 1) for each in self.identity.former if each != current}
         epochs[current] = self.epoch
         return {each: Token(MAX_TOKEN) if close else Token.of(epoch, 0) for each, epoch in epochs.items()}
 
@@ -59,7 +59,7 @@ class Floor(NamedTuple):
         """The ids whose marks may be deleted. Until the floor has passed the adoption, the marks of former ids are all
         that rejects the stamps of a lost ensemble.
         """
-        return self.by_id().keys() if self.epoch > self.identity.floor else (self.identity.id,)
+        return self.by_id().keys() if self.epoch > self.identity.cutoff else (self.identity.id,)
 
 
 def find_floor(

@@ -195,24 +195,24 @@ def load_watermark(data: bytes, czxid: int = 0) -> int:
 class Identity:
     """The data of the namespace node. ``id`` is included in stamps; the other fields are set only by a repair.
 
-    ``floor`` is the epoch up to which locks must be retired, and is stored so that an interrupted repair can resume.
+    ``cutoff`` is the epoch up to which locks must be raised, and is stored so that an interrupted repair can resume.
     ``former`` lists the namespace's previous ids.
     """
 
     id: str
-    floor: int = 0
+    cutoff: int = 0
     former: tuple[str, ...] = ()
 
     def to_data(self) -> bytes:
-        return dump(id=self.id, floor=self.floor, former=self.former)
+        return dump(id=self.id, floor=self.cutoff, former=self.former)
 
 
 def load_identity(path: str, data: bytes) -> Identity:
     namespace_id = load_namespace_id(path, data)
     fields = json.loads(data)
-    floor, former = fields.get("floor", 0), fields.get("former", [])
-    if type(floor) is not int or not 0 <= floor < EPOCHS:
+    cutoff, former = fields.get("floor", 0), fields.get("former", [])
+    if type(cutoff) is not int or not 0 <= cutoff < EPOCHS:
         raise NamespaceDamaged(path, "its floor cannot be read")
     if not isinstance(former, list) or not all(isinstance(each, str) for each in former):
         raise NamespaceDamaged(path, "its former ids cannot be read")
-    return Identity(namespace_id, floor, tuple(former))
+    return Identity(namespace_id, cutoff, tuple(former))

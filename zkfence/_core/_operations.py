@@ -74,7 +74,7 @@ class Get(NamedTuple):
     path: str
     watch: bool = False
     seal: Seal | None = None
-    under: Seal | None = None  # requires ``watch``; a deletion is then reported as `Deleted` with this seal
+    deletion_seal: Seal | None = None  # requires ``watch``; a deletion is then reported as `Deleted` with this seal
 
 
 class GetAcl(NamedTuple):

@@ -136,17 +136,17 @@ class Watched(NamedTuple):
 
 class Queue:
     def __init__(
-        self, attempt: Attempt, session: SessionView, facts: CachedLock, number: int, *, wait: bool, ceiling: int
+        self, attempt: Attempt, session: SessionView, cached: CachedLock, number: int, *, wait: bool, ceiling: int
     ) -> None:
         self._attempt = attempt
         self._session = session
-        self._facts = facts
+        self._cached = cached
         self._number = number
         self._wait = wait
         self._ceiling = ceiling
         self._counter = attempt.counter
         # A predecessor in the same session reports its release directly, so no watch event is needed for the handoff.
-        self._expects_handoff = attempt.kind.capacity == 1 and not facts.prediction.is_alone
+        self._expects_handoff = attempt.kind.capacity == 1 and not cached.prediction.is_alone
         self._predecessor = Predecessor.PRESUMED
         self._predecessor_number = number - 1  # the highest number that a contender ahead can have
         self._length = 0  # the number of children in the last snapshot
@@ -156,7 +156,7 @@ class Queue:
 
     def run(self, first_snapshot: Node | None) -> Steps[Granted]:
         """Wait for the grant. ``first_snapshot`` is the read of the counter path that was sent with the create."""
-        snapshot: Node | Listing | None = first_snapshot if self._facts.older_epochs_empty else None
+        snapshot: Node | Listing | None = first_snapshot if self._cached.older_epochs_empty else None
         if self._attempt.runners and self._wait:
             yield from self._check_runners()
         is_confirmed = False
@@ -194,17 +194,17 @@ class Queue:
 
     def _read_snapshot(self) -> Steps[Node | Listing]:
         """Read the counter path. Then read the contender's own node, unless the listing confirms that it exists."""
-        attempt, facts = self._attempt, self._facts
-        self._older = () if facts.older_epochs_empty else (yield from self._read_older_epochs())
+        attempt, cached = self._attempt, self._cached
+        self._older = () if cached.older_epochs_empty else (yield from self._read_older_epochs())
         lists = (
             not attempt.kind.is_exclusive
             or self._length <= _SHORT_QUEUE
-            or not facts.older_epochs_empty
+            or not cached.older_epochs_empty
             or self._predecessor is Predecessor.UNKNOWN
         )
         reads: list[Read] = [Children(self._counter, shared=True) if lists else Get(self._counter)]
         connection = self._session.connection
-        if not (self._is_watched and lists and facts.is_sealed(self._session)):
+        if not (self._is_watched and lists and cached.is_sealed(self._session)):
             reads.append(Get(attempt.path, watch=True))
         snapshot, *own = yield from read(*reads)
         if isinstance(snapshot, NoNode):
@@ -212,7 +212,7 @@ class Queue:
         unwrap(snapshot)
         if own:
             self._check_own(own[0], connection)
-        elif not facts.is_sealed(self._session):  # the listed name may now belong to another client's node
+        elif not cached.is_sealed(self._session):  # the listed name may now belong to another client's node
             return (yield from self._read_snapshot())
         return snapshot  # type: ignore[no-any-return]
 
@@ -228,7 +228,7 @@ class Queue:
         (found,) = yield from read(Children(lock))
         if isinstance(found, NoNode):
             raise StartOver
-        epochs = [epoch for epoch in epochs_in(unwrap(found).names) if epoch < self._facts.epoch]
+        epochs = [epoch for epoch in epochs_in(unwrap(found).names) if epoch < self._cached.epoch]
         counters = [counter_path(lock, epoch) for epoch in epochs]
         listings = yield from read_many([Children(counter, shared=True) for counter in counters])
         older = [
@@ -236,7 +236,7 @@ class Queue:
             for counter, listing in zip(counters, listings, strict=True)
             if not isinstance(listing, NoNode) and unwrap(listing).order.ahead(self._ceiling, 1)
         ]
-        self._facts.older_epochs_empty = not older
+        self._cached.older_epochs_empty = not older
         return older
 
     def _check_runners(self) -> Steps[None]:
@@ -305,11 +305,11 @@ class Queue:
         connection, own_watched = self._session.connection, self._is_watched
         if self._watched_on != connection:
             self._watched, self._watched_on = {}, connection
-        seal = self._facts.namespace.seal if self._expects_handoff else None
+        seal = self._cached.namespace.seal if self._expects_handoff else None
         ahead = [*blockers.paths, blockers.second] if seal and blockers.second else blockers.paths
         paths = [path for path in ahead if path not in self._watched]
         # Unlike Exists, Get leaves no watch on a missing node.
-        reads = [Get(path, watch=True, under=seal) for path in paths]
+        reads = [Get(path, watch=True, deletion_seal=seal) for path in paths]
         if not own_watched:
             reads.append(Get(self._attempt.path, watch=True))
         nodes = yield from read_many(reads)
@@ -337,7 +337,7 @@ class Queue:
         self._forget_watches(fired)
         if self._attempt.path in fired:
             self._attempt.connection = None
-        is_handoff = is_handed_over and self._is_watched and self._facts.older_epochs_empty
+        is_handoff = is_handed_over and self._is_watched and self._cached.older_epochs_empty
         return Wakeup.HANDOFF if is_handoff else Wakeup.RECHECK
 
     def _forget_watches(self, fired: Set[str | Departure]) -> None:
@@ -346,17 +346,17 @@ class Queue:
     def _is_handed_over(self, blockers: Blockers, fired: Set[str | Departure]) -> bool:
         """Return whether the events show that the single blocker has left and that no other contender can block."""
         (path,) = blockers.paths
-        blocker, namespace = self._watched[path], self._facts.namespace
+        blocker, namespace = self._watched[path], self._cached.namespace
         if PastHolder(path, blocker.czxid, namespace.id) in fired:
             return True
         has_left = blocker.hands_off and Deleted(path, namespace.seal) in fired
-        return has_left and blockers.is_only and self._facts.is_sealed(self._session)
+        return has_left and blockers.is_only and self._cached.is_sealed(self._session)
 
     # --- CONFIRM ----------------------------------------------------------------------------------------------------
 
     def _grant(self) -> Steps[Granted]:
         yield from self._confirm_lease()
-        granted = grant(self._attempt, self._session, self._facts, self._number)
+        granted = grant(self._attempt, self._session, self._cached, self._number)
         if self._attempt.kind.is_exclusive and self._length > _SHORT_QUEUE:
             self._attempt.watermark = self._number
         return granted
@@ -376,12 +376,12 @@ class Queue:
                 unwrap(result)
 
 
-def grant(attempt: Attempt, session: SessionView, facts: CachedLock, number: int) -> Granted:
+def grant(attempt: Attempt, session: SessionView, cached: CachedLock, number: int) -> Granted:
     """Build the grant. Requires that no contender blocks and the session is confirmed. Raises `SessionLost`."""
     if attempt.session_id != session.session_id:
         raise SessionLost  # a lagging server may still show the expired session's node
-    attempt.facts = facts
-    return Granted(Token.of(facts.epoch, number), attempt, facts.namespace.id)
+    attempt.cached = cached
+    return Granted(Token.of(cached.epoch, number), attempt, cached.namespace.id)
 
 
 def is_session_confirmed(session: SessionView) -> bool:

@@ -86,11 +86,16 @@ def guid_of(data: bytes) -> str | None:
 
 
 def ensure_deleted(
-    path: str, czxid: int, *, is_own: bool = False, along: SetData | None = None, leaving: PastHolder | None = None
+    path: str,
+    czxid: int,
+    *,
+    is_own: bool = False,
+    extra_write: SetData | None = None,
+    leaving: PastHolder | None = None,
 ) -> Steps[None]:
     """Delete the node with this creation id, retrying until confirmed. Raises `SessionLost` if the session expires.
 
-    The write ``along`` is applied in the same transaction. It is skipped if the node was already deleted, or if
+    The write ``extra_write`` is applied in the same transaction. It is skipped if the node was already deleted, or if
     ZooKeeper rejects the transaction because of an ACL or a quota.
 
     A recreated namespace may have another node at the same path, so the creation id is checked first, unless ``is_own``
@@ -102,7 +107,7 @@ def ensure_deleted(
             if _is_gone(stat, czxid):
                 return
         try:
-            yield from send_one(_deletion(path, along), leaving if is_own else None)
+            yield from send_one(_deletion(path, extra_write), leaving if is_own else None)
         except Throttled:
             continue
         except ConnectionLost:
@@ -110,9 +115,9 @@ def ensure_deleted(
         except NoNode:
             return
         except LockError:
-            if along is None:
+            if extra_write is None:
                 raise
-            along = None
+            extra_write = None
         else:
             return
 
@@ -141,7 +146,7 @@ def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
         is_own = attempt.owns_path(session)
         leaving = _past_holder(attempt) if is_own and session.is_awaited(attempt.path) else None
         yield from ensure_deleted(
-            attempt.path, attempt.czxid, is_own=is_own, along=_watermark(attempt), leaving=leaving
+            attempt.path, attempt.czxid, is_own=is_own, extra_write=_watermark(attempt), leaving=leaving
         )
     if attempt.state is AttemptState.CREATING or attempt.lost_creates:
         for created in (yield from find_own_nodes(attempt, session)):
@@ -189,14 +194,14 @@ def _mark_deleted(attempt: Attempt) -> None:
     attempt.lost_creates = False
 
 
-def _deletion(path: str, along: SetData | None) -> Delete | Multi:
-    return Delete(path) if along is None else Multi((Delete(path), along))
+def _deletion(path: str, extra_write: SetData | None) -> Delete | Multi:
+    return Delete(path) if extra_write is None else Multi((Delete(path), extra_write))
 
 
 def _past_holder(attempt: Attempt) -> PastHolder | None:
     """Return the attempt as a `PastHolder`, or ``None`` if it has not held the lock exclusively."""
-    if attempt.facts is not None and attempt.kind.is_exclusive:
-        return PastHolder(attempt.path, attempt.czxid, attempt.facts.namespace.id)
+    if attempt.cached is not None and attempt.kind.is_exclusive:
+        return PastHolder(attempt.path, attempt.czxid, attempt.cached.namespace.id)
     return None
 
 

@@ -1,16 +1,16 @@
 """Raising a namespace's epochs above a given token, after ZooKeeper was restored or rebuilt.
 
-A repair sets the namespace's *floor* to the last epoch that counts as issued, in one transaction with ``/epoch``. Locks
-that are created or rolled afterwards are above it. Each lock at or below the floor is then *retired*: deleted with its
-counter paths in one transaction. A client that has cached such a counter path gets `NoNode` on its next acquisition,
-and recreates the lock in an epoch above the floor.
+A repair sets the namespace's *cutoff* to the last epoch that counts as issued, in one transaction with ``/epoch``.
+Locks that are created or rolled afterwards are above it. Each lock at or below the cutoff is then *raised*: deleted
+with its counter paths in one transaction. A client that has cached such a counter path gets `NoNode` on its next
+acquisition, and recreates the lock in an epoch above the cutoff.
 
 Mutual exclusion: ZooKeeper does not delete a node that has children, so a lock can be deleted only together with all
 its contenders. Either there are none, or they all wait behind the repair's own contender, which acquired the lock
 normally and is deleted in the same transaction. The repair waits for holders and for contenders ahead of it.
 
-Crash safety: the floor is written before the first lock is deleted, each deletion is atomic, and the repair's
-contenders are ephemeral. The next run reads the floor and retires the remaining locks.
+Crash safety: the cutoff is written before the first lock is deleted, each deletion is atomic, and the repair's
+contenders are ephemeral. The next run reads the cutoff and raises the remaining locks.
 
 Starvation: every new lock changes ``/epoch``, so a client with high latency may never win a compare-and-set with the
 version that it has read. The repair therefore sends one transaction for each of many later versions. While the
@@ -18,8 +18,8 @@ namespace node is unchanged, the value of ``/epoch`` increases in step with its 
 one that a read of that version would have produced. All of them check and change the namespace node, so at most one
 succeeds.
 
-Changing the id: an adopted id is written in the same transaction as the floor. A client reads the id after creating its
-node in a counter path, and caches it for that path only. Once all locks at or below the floor are retired, every
+Changing the id: an adopted id is written in the same transaction as the cutoff. A client reads the id after creating
+its node in a counter path, and caches it for that path only. Once all locks at or below the cutoff are raised, every
 counter path is newer than the new id, so no client still uses the old one.
 """
 
@@ -110,7 +110,7 @@ def plan_raise(
     ``namespace_id`` is the new id, or ``None`` to keep the current one. Raises `EpochExhausted`, or `RepairRefused` if
     there is neither a namespace nor a new id.
 
-    The floor covers all issued epochs, not only ``epoch``, because a restore, a rebuild or a new id affects every lock.
+    The cutoff covers all issued epochs, not only ``epoch``, since a restore, a rebuild or a new id affects every lock.
     """
     if before is None:
         if namespace_id is None:
@@ -122,9 +122,9 @@ def plan_raise(
     else:
         identity = before.identity
         renamed = namespace_id not in (None, identity.id)
-        floor = max(epoch, before.issued) if renamed or epoch > identity.floor else identity.floor
+        cutoff = max(epoch, before.issued) if renamed or epoch > identity.cutoff else identity.cutoff
         former = tuple(dict.fromkeys((*identity.former, identity.id))) if renamed else identity.former
-        after = NamespaceState(Identity(namespace_id or identity.id, floor, former), max(before.issued, floor))
+        after = NamespaceState(Identity(namespace_id or identity.id, cutoff, former), max(before.issued, cutoff))
     if epoch >= EPOCHS - 1:
         raise RepairRefused(
             "this token is in the last possible epoch, so it is forged and no higher epoch can be issued. Stop all "
@@ -152,7 +152,7 @@ def objections(before: NamespaceState | None, after: NamespaceState) -> list[str
     return found
 
 
-def raise_floor(
+def raise_cutoff(
     layout: Layout, epoch: int, namespace_id: str | None = None, *, force: bool = False
 ) -> Steps[NamespaceState]:
     """Write the state that `plan_raise` computes. With a ``namespace_id``, a missing namespace is created.
@@ -211,17 +211,17 @@ def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
     return sorted(unwrap(listing).names)
 
 
-class RetireStatus(Enum):
-    ABOVE = auto()  # the lock's next token is already above the floor
-    RETIRED = auto()  # the lock was deleted, and will be recreated above the floor
+class RaiseStatus(Enum):
+    ABOVE = auto()  # the lock's next token is already above the cutoff
+    RAISED = auto()  # the lock was deleted, and will be recreated above the cutoff
     DUE = auto()  # dry run only: the lock could be deleted now
     BUSY = auto()  # the lock has a holder or waiters
 
 
-class RetireResult(NamedTuple):
-    """The result of `retire`. ``obstacle`` is the path of the node that prevents a busy lock from being retired."""
+class RaiseResult(NamedTuple):
+    """The result of `raise_lock`. ``obstacle`` is the path of the node that prevents a busy lock from being raised."""
 
-    status: RetireStatus
+    status: RaiseStatus
     obstacle: str = ""
 
 
@@ -229,7 +229,7 @@ def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
     """Run an acquisition, but stop and return ``None`` before it creates a persistent node.
 
     A client without ADMIN permission cannot copy the namespace's ACL, so such nodes could lock other clients out. The
-    repair does not need them, because the next client moves a deleted or exhausted lock above the floor.
+    repair does not need them, because the next client moves a deleted or exhausted lock above the cutoff.
     """
     reply: Any = None
     try:
@@ -245,8 +245,8 @@ def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
         acquisition.close()
 
 
-def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool = False) -> Steps[RetireResult]:
-    """Delete ``lock`` with its counter paths, if its epoch is at most ``floor`` and it has no contenders.
+def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: bool = False) -> Steps[RaiseResult]:
+    """Delete ``lock`` with its counter paths, if its epoch is at most ``cutoff`` and it has no contenders.
 
     If the attempt ``own`` holds the lock, its node and the waiters behind it are deleted too. The waiters then requeue
     in the lock's next epoch. Raises `NamespaceDamaged` or `SessionLost`.
@@ -257,13 +257,13 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool =
         # 1.
         children, found = yield from read(Children(lock), Get(lock))
         if isinstance(found, NoNode) or isinstance(children, NoNode):
-            return RetireResult(RetireStatus.ABOVE)
-        if (epoch := load_lock_epoch(lock, unwrap(found).data)) > floor:
-            return RetireResult(RetireStatus.ABOVE)
+            return RaiseResult(RaiseStatus.ABOVE)
+        if (epoch := load_lock_epoch(lock, unwrap(found).data)) > cutoff:
+            return RaiseResult(RaiseStatus.ABOVE)
         counters = []
         for name in sorted({*unwrap(children).names, str(epoch)}):  # a listing can be incomplete; see `list_locks`
             if not (name.isascii() and name.isdecimal()):
-                return RetireResult(RetireStatus.BUSY, f"{lock}/{name}")
+                return RaiseResult(RaiseStatus.BUSY, f"{lock}/{name}")
             counters.append(f"{lock}/{name}")
         listings = yield from read(*(Children(counter) for counter in counters))
         existing = {path: each for path, each in zip(counters, listings, strict=True) if not isinstance(each, NoNode)}
@@ -271,17 +271,17 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool =
             f"{counter}/{name}" for counter, listing in existing.items() for name in sorted(unwrap(listing).names)
         ]
         if inside and all(_is_in_semaphore(path) for path in inside):
-            return RetireResult(RetireStatus.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
+            return RaiseResult(RaiseStatus.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
         obstacle = next((path for path in inside if not _is_deletable(path, own)), None)
         if obstacle is not None:
-            return RetireResult(RetireStatus.BUSY, obstacle)
+            return RaiseResult(RaiseStatus.BUSY, obstacle)
         if own is not None and own.path not in inside:
-            return RetireResult(RetireStatus.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
+            return RaiseResult(RaiseStatus.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
         if dry_run:
-            return RetireResult(RetireStatus.DUE)
+            return RaiseResult(RaiseStatus.DUE)
         to_delete = [*inside, *existing, lock]
         if sum(len(path) + _PATH_OVERHEAD for path in to_delete) > _MAX_TRANSACTION_BYTES:
-            return RetireResult(RetireStatus.BUSY, inside[-1])
+            return RaiseResult(RaiseStatus.BUSY, inside[-1])
         try:
             yield from send_one(Multi(tuple(Delete(path) for path in to_delete)))
         except (NoNode, NotEmpty):  # a contender joined or left concurrently
@@ -292,7 +292,7 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, dry_run: bool =
         else:
             if own is not None:
                 own.clear_node()
-            return RetireResult(RetireStatus.RETIRED)
+            return RaiseResult(RaiseStatus.RAISED)
 
 
 def _is_deletable(path: str, own: Attempt | None) -> bool:

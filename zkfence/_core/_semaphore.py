@@ -11,7 +11,7 @@ from typing import Final
 
 from ._acquire import Acquisition
 from ._attempt import Attempt
-from ._epochs import facts_of
+from ._epochs import cache_entry
 from ._layout import contenders_in, counter_path, slot_name
 from ._operations import (
     Backoff,
@@ -119,9 +119,9 @@ class SlotAcquisition:
         locks = {slot: permit.layout.lock(slot_name(permit.lock_name, slot)) for slot in slots}
         counters: dict[int, str] = {}
         for slot in slots:
-            facts = self._session.cache.lock(locks[slot])
-            if facts is not None:
-                counters[slot] = counter_path(locks[slot], facts.epoch)
+            cached = self._session.cache.lock(locks[slot])
+            if cached is not None:
+                counters[slot] = counter_path(locks[slot], cached.epoch)
         unknown = [slot for slot in slots if slot not in counters]
         own, *found = yield from read(
             Exists(permit.path),
@@ -138,10 +138,10 @@ class SlotAcquisition:
             if isinstance(node, NoNode):
                 free.append(slot)  # the slot's lock does not exist yet
             else:
-                assert permit.facts is not None
-                facts = facts_of(permit.facts.namespace, locks[slot], unwrap(node))
-                self._session.cache.add_lock(locks[slot], facts)
-                learned[slot] = counter_path(locks[slot], facts.epoch)
+                assert permit.cached is not None
+                cached = cache_entry(permit.cached.namespace, locks[slot], unwrap(node))
+                self._session.cache.add_lock(locks[slot], cached)
+                learned[slot] = counter_path(locks[slot], cached.epoch)
         listings = yield from read_many([Children(counter) for counter in learned.values()])
         return free + [slot for slot, listing in zip(learned, listings, strict=True) if not _is_taken(listing)]
 

@@ -48,7 +48,7 @@ class Grant(GrantBase, BlockingGrant):
         if self._lost is None:
             event = self._holding.session.client.handler.event_object()
             self._holding.add_loss_listener(event.set)  # first, so that no caller gets an event that misses the loss
-            with self._holding.session.changing:
+            with self._holding.session.holdings_lock:
                 if self._lost is None:
                     self._lost = event
         return self._lost

@@ -176,7 +176,7 @@ class _Lock(LockBase):
         """Move the grant of the exiting ``with`` block to ``popped``. The block may exit in a different thread, for
         example in a fixture's teardown or when a web server resumes a generator in its thread pool.
         """
-        with self._session.changing:
+        with self._session.holdings_lock:
             entered = self._entered or {}
             if owner not in entered:
                 ended = [each for each in entered if isinstance(each, threading.Thread) and not each.is_alive()]

@@ -232,7 +232,7 @@ class LockBase:
         return holding
 
     def _enter(self, owner: object, grant: object) -> None:
-        with self._session.changing:
+        with self._session.holdings_lock:
             if self._entered is None:
                 self._entered = {}
             self._entered.setdefault(owner, []).append(grant)

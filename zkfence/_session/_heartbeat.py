@@ -36,7 +36,7 @@ class HeartbeatSession(Protocol):
     kazoo: KazooAdapter
     jobs: JobQueue
     held_locks: HeldLocksBase
-    changing: threading.Lock
+    holdings_lock: threading.Lock
     connection: int
     session_id: int | None
     session_timeout: float
@@ -80,7 +80,7 @@ class Heartbeat:
         if self._is_running and not self._is_idle:
             return
         session = self._session
-        with session.changing:
+        with session.holdings_lock:
             self._not_before = session.now() + session.session_timeout / _WAKEUPS_PER_TIMEOUT / 2
             self._expected_at = session.now()
             self._is_idle = False
@@ -132,7 +132,7 @@ class Heartbeat:
             if session.in_use:
                 used_at = now
             elif self._may_exit(now - used_at):
-                with session.changing:
+                with session.holdings_lock:
                     if self._try_idle() and self._may_exit(now - used_at):
                         self._is_running, self._expected_at = False, float("inf")
                         return

@@ -42,7 +42,7 @@ class HeldLocks(HeldLocksBase):
     @classmethod
     def of(cls, session: Session) -> HeldLocks:
         """Return the session's registry, creating it on first use."""
-        with session.changing:
+        with session.holdings_lock:
             if isinstance(session.held_locks, cls):
                 return session.held_locks
             held = session.held_locks = cls(session)
@@ -83,7 +83,7 @@ class HeldLocks(HeldLocksBase):
                 if holding not in same:
                     by_lock[holding.lock_path] = (*same, holding)
         for attempt in attempts:
-            session.unsettled.pop(id(attempt), None)
+            session.pending_nodes.pop(id(attempt), None)
         if not alive:
             lose([holding], Holding.session_lost)
         elif session.remaining() <= 0:  # the process stalled after the lease was last extended

@@ -148,7 +148,7 @@ class Holding:
 
     def add_loss_listener(self, listener: Callable[[], object]) -> None:
         """Call ``listener`` once when the lock is lost, or now if it is. It runs in any thread and must not block."""
-        with self.session.changing:
+        with self.session.holdings_lock:
             if self.state is HoldingState.HELD:
                 if self._listeners is None:
                     self._listeners = []
@@ -187,7 +187,7 @@ class Holding:
 
     def _lose(self, reason: str) -> bool:
         """Mark the lock as lost and notify the listeners. Return whether it was still held."""
-        with self.session.changing:
+        with self.session.holdings_lock:
             if self.state is not HoldingState.HELD:
                 return False
             self.state, self.reason = HoldingState.LOST, reason
@@ -218,7 +218,7 @@ class Holding:
 
     def disown(self) -> None:
         """Mark the lock as released, because its grant was never returned to the caller."""
-        with self.session.changing:
+        with self.session.holdings_lock:
             self.state = HoldingState.RELEASED
         self.drop()
 
@@ -226,7 +226,7 @@ class Holding:
 
     def add_handle(self, handle: object) -> bool:
         """Register a grant object. Return false if the lock is no longer held."""
-        with self.session.changing:
+        with self.session.holdings_lock:
             if self.state is not HoldingState.HELD:
                 return False
             if self._handle is None:
@@ -240,7 +240,7 @@ class Holding:
 
         Idempotent, even if an earlier call was interrupted at any line.
         """
-        with self.session.changing:
+        with self.session.holdings_lock:
             if self._handle == id(handle):
                 self._handle = None
             elif self._handles:
@@ -264,7 +264,7 @@ class Holding:
     def suspend(self) -> None:
         """Pause loss detection while a downgrade replaces the node, and invalidate the existing request counters."""
         self._held.stop_watching(self)
-        with self.session.changing:
+        with self.session.holdings_lock:
             stamps, self._stamps = self._stamps or {}, None
         for each in stamps.values():
             each.check = self._raise_released
@@ -284,7 +284,7 @@ class Holding:
     def stamps(self, resource: str) -> Stamps:
         """Return this token's request counter for ``resource``, creating it on first use."""
         check_name(resource, "resource")
-        with self.session.changing:
+        with self.session.holdings_lock:
             if self._stamps is None:
                 self._stamps = {}
             stamps = self._stamps.get(resource)

@@ -235,8 +235,8 @@ class KazooAdapter:
         if isinstance(operation, core.Delete):
             return wire.Delete(path, -1)
         if isinstance(operation, core.Get):
-            if operation.under is not None:
-                return wire.GetData(path, _SealedWatcher(self._watch, operation.under))
+            if operation.deletion_seal is not None:
+                return wire.GetData(path, _SealedWatcher(self._watch, operation.deletion_seal))
             return wire.GetData(path, operation.seal or (self._watch if operation.watch else None))
         if isinstance(operation, core.Exists):
             return wire.Exists(path, None)

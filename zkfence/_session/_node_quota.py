@@ -23,10 +23,10 @@ class QuotaNode(Protocol):
 
 
 class NodeQuota:
-    def __init__(self, unsettled: dict[int, ContenderKey]) -> None:
-        """``unsettled`` receives an entry for each node that has a reservation, keyed by ``id()``."""
+    def __init__(self, pending_nodes: dict[int, ContenderKey]) -> None:
+        """``pending_nodes`` receives an entry for each node that has a reservation, keyed by ``id()``."""
         self._taken = 0
-        self._unsettled = unsettled
+        self._pending_nodes = pending_nodes
         self._lock = threading.Lock()
 
     def reserve(self, node: QuotaNode, lock_name: str, path_length: int) -> None:
@@ -38,11 +38,11 @@ class NodeQuota:
             node.quota = self
             self._taken += size
             node.reserved = size
-            self._unsettled[id(node)] = node.lock_path, node.guid
+            self._pending_nodes[id(node)] = node.lock_path, node.guid
 
     def cancel(self, node: QuotaNode) -> None:
         """Release a node's reservation. Idempotent."""
         with self._lock:
             self._taken -= node.reserved
             node.reserved = 0
-            self._unsettled.pop(id(node), None)
+            self._pending_nodes.pop(id(node), None)

@@ -34,8 +34,8 @@ def remove_orphaned_nodes(session: Session) -> None:
             unknown = [path for path in paths if not session.held_locks.has(path)]
             nodes = driver.run(read_many([Get(path) for path in unknown]))
             # Collect the known contenders after reading the nodes: a contender is registered before its node exists.
-            # Read `unsettled` first, so that a contender that is moving from there to `held_locks` is not missed.
-            known = set(session.unsettled.values())
+            # Read `pending_nodes` first, so that a contender that is moving from there to `held_locks` is not missed.
+            known = set(session.pending_nodes.values())
             known |= session.held_locks.contenders()
             for path, node in zip(unknown, nodes, strict=True):
                 if not isinstance(node, NoNode):

@@ -54,10 +54,10 @@ class Session:
     def __init__(self, client: KazooClient) -> None:
         self.client = client
         self.kazoo = KazooAdapter(client, self._watch)
-        self.unsettled: dict[int, ContenderKey] = {}  # contenders whose nodes may exist but are not yet held
-        self.quota = NodeQuota(self.unsettled)
+        self.pending_nodes: dict[int, ContenderKey] = {}  # contenders whose nodes may exist but are not yet held
+        self.quota = NodeQuota(self.pending_nodes)
         self.pending_removals: deque[Attempt] = deque()  # attempts whose nodes await background deletion
-        self.changing = threading.Lock()  # guards the state of all held locks; held only briefly
+        self.holdings_lock = threading.Lock()  # guards the state of all held locks; held only briefly
         self.held_locks = HeldLocksBase()
         self.pid = os.getpid()
         self.lock = threading.Lock()  # guards subscribers, held locks and jobs; held only briefly
@@ -108,7 +108,7 @@ class Session:
         """Replace the mutexes in a forked child, where the threads that held them no longer exist."""
         cls._registry = threading.Lock()
         for session in list(cls._by_client.values()):
-            session.changing = threading.Lock()
+            session.holdings_lock = threading.Lock()
             session.lock = session.watches.lock = session.jobs.lock = threading.Lock()
 
     def inherited_acl(self, layout: Layout) -> InheritedAcl | None:
@@ -232,14 +232,14 @@ class Session:
     # --- watches ------------------------------------------------------------------------------------------------
 
     @never_blocks
-    def _watch(self, event: WatchedEvent, under: Seal | None = None) -> None:
+    def _watch(self, event: WatchedEvent, seal: Seal | None = None) -> None:
         """Dispatch a kazoo watch event. An event without a path means that the connection and its watches were lost."""
         path = event.path
         if not path:
             self.watches.notify("")
             return
         deleted = event.type == EventType.DELETED
-        self.watches.node_changed(path, under, deleted=deleted)
+        self.watches.node_changed(path, seal, deleted=deleted)
         self.held_locks.node_changed(path, deleted=deleted)
 
     def subscribe(self, path: str, subscriber: Subscriber) -> None:
@@ -269,7 +269,7 @@ class Session:
                 self._update_session_id()
                 self._update_timeout()
                 if before != self.session_id:
-                    self._lease, self.quota = Lease(), NodeQuota(self.unsettled)
+                    self._lease, self.quota = Lease(), NodeQuota(self.pending_nodes)
                 self._lease.connected(max(self._disconnected_at, handshake_sent_at(self.client)), self.now())
             else:
                 self._disconnected_at = self.now()

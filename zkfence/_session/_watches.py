@@ -34,9 +34,9 @@ class WatchDispatcher:
         """Whether any driver is subscribed to connection changes, as all waiting drivers are."""
         return bool(self._subscribers.get(""))
 
-    def node_changed(self, path: str, under: Seal | None, *, deleted: bool) -> None:
+    def node_changed(self, path: str, seal: Seal | None, *, deleted: bool) -> None:
         if not deleted or path not in self._releasing:  # `end_release` reports this session's own releases
-            self.notify(path, Deleted(path, under) if deleted and under else None)
+            self.notify(path, Deleted(path, seal) if deleted and seal else None)
 
     def notify(self, path: str, departure: Departure | None = None) -> None:
         with self.lock:

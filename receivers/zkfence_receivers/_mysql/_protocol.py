@@ -55,8 +55,8 @@ def lock_marks(
         return session.run_all(*statements)
 
     rows = []
-    for resource, (mark, facts) in zip(resources, session.start(begin), strict=True):
-        acquired, has_data, *server = text_of(facts).split(",")
+    for resource, (mark, flags) in zip(resources, session.start(begin), strict=True):
+        acquired, has_data, *server = text_of(flags).split(",")
         max_bytes = settings.check_server(resource, server, lookup=lookup)
         if acquired != "1":
             error = pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "a block that ended its transaction is still open")

@@ -29,10 +29,10 @@ MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 ENSURE_ROW: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
 # Use only locking reads before the user's SQL, because a plain read would take the snapshot before all marks are
-# locked. ``facts`` packs several values into one column, because PyMySQL parses column definitions slowly. Its first
+# locked. ``flags`` packs several values into one column, because PyMySQL parses column definitions slowly. Its first
 # value is 1 if the named lock was acquired.
 LOCK: Final = """
-SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS facts
+SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS flags
 FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE"""
 # InnoDB makes a commit visible before it is on disk, and a commit without changes does not wait for the disk. So every
 # request increments ``changes``, even if its mark is already up to date.

@@ -48,7 +48,7 @@ def main(hosts: str, namespace: str) -> None:
     lock = FencedLock(client, "a", namespace=namespace)
     grant = lock.acquire()
     session = Session.of(client)
-    for locked in (Session._registry, session.changing, session.lock):
+    for locked in (Session._registry, session.holdings_lock, session.lock):
         held, go = threading.Event(), threading.Event()
 
         def hold(locked: threading.Lock = locked, held: threading.Event = held, go: threading.Event = go) -> None:
