@@ -21,6 +21,8 @@ myst_heading_anchors = 4
 
 html_theme = "furo"
 html_title = "zkfence"
+html_static_path = ["static"]
+html_css_files = ["site.css"]
 html_copy_source = False
 html_show_copyright = False
 
@@ -30,10 +32,13 @@ autodoc_default_options = {
     "undoc-members": True,
     "show-inheritance": True,
     # Show inherited members, except those of these classes.
-    "inherited-members": "BaseException, Handle, KazooClient, Receiver, ReceiverError, int, object, str, tuple",
+    "inherited-members": "BaseException, Enum, Handle, KazooClient, Mapping, Receiver, ReceiverError, "
+    "dict, int, object, str, tuple",
 }
+autoclass_content = "both"  # constructors describe the options
 autodoc_member_order = "bysource"
 autodoc_typehints_format = "short"
+maximum_signature_line_length = 80
 
 # A page that is missing here fails the build.
 NAVIGATION = {
