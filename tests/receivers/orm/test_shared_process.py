@@ -10,8 +10,8 @@ import textwrap
 
 import pytest
 
-from .tools.databases import Postgres
-from .tools.orms import Django, SyncSession, only
+from .tools.databases import MariaDB, Postgres
+from .tools.orms import Django, SyncSession, name_of
 
 pytestmark = pytest.mark.slow
 
@@ -57,6 +57,12 @@ class Thing(Base):
 engine = create_engine({url!r})
 session = orm.Session(engine, expire_on_commit=False)
 """
+
+
+def only(orm, on=None):
+    """Select the default driver alone, which the programs use."""
+    setups = [(database, orm) for database in ([on] if on else [Postgres, MariaDB])]
+    return pytest.mark.parametrize("setup", setups, ids=name_of, indirect=True)
 
 
 @pytest.fixture
