@@ -323,8 +323,9 @@ class PostgresHandle(Handle):
         The block commits durably when it exits normally. An exception rolls it back and propagates unchanged, as do
         psycopg errors at commit, such as a deferred constraint or a serialization failure. Savepoints
         (``conn.transaction()``) are supported. An explicit COMMIT or ROLLBACK leads to `TransactionEnded`, and later
-        writes are rejected. If the block raises after an explicit COMMIT, a note is added to its exception. The
-        connection object is unusable after the block, unless it is the single connection that you passed.
+        writes are rejected. If the block raises after a commit, a zkfence or driver error becomes `TransactionEnded`,
+        and any other exception gets a note. The connection object is unusable after the block, unless it is the single
+        connection that you passed.
 
         If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
         applied, and `OutcomeUnknown` if the outcome cannot be determined.
