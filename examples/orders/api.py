@@ -1,4 +1,5 @@
 import json
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -11,7 +12,7 @@ from metrics import start_metrics
 from models import DATABASE_URL, Item, Order, url_for
 from zkfence_receivers import Outbox, OutcomeUnknown, aio
 
-engine = create_async_engine(url_for("psycopg"), pool_pre_ping=True)
+engine = create_async_engine(url_for("asyncpg"), pool_pre_ping=True)
 store = aio.PostgresReceiver(DATABASE_URL)
 
 
@@ -31,7 +32,7 @@ app = FastAPI(lifespan=lifespan)
 async def fenced(name: str) -> AsyncIterator[AsyncSession]:
     lock = zkfence.aio.FencedLock(app.state.zk, name, temporary=True)
     async with (
-        lock.acquire(timeout=10) as grant,
+        lock.acquire(timeout=30) as grant,
         AsyncSession(engine) as session,
         store.transaction(name, grant, session),
     ):
@@ -69,8 +70,11 @@ async def check_out(order_id: int) -> str:
 
 @app.exception_handler(zkfence.RetryableError)
 @app.exception_handler(OutcomeUnknown)  # both endpoints are idempotent
-@app.exception_handler(exc.OperationalError)
-@app.exception_handler(exc.InterfaceError)
-@app.exception_handler(exc.TimeoutError)
-async def unavailable(*_: object) -> Response:
+@app.exception_handler(OSError)  # asyncpg cannot connect
+@app.exception_handler(exc.TimeoutError)  # the pool is exhausted
+@app.exception_handler(exc.DBAPIError)
+async def unavailable(_: object, error: Exception) -> Response:
+    if getattr(error, "statement", None) and not error.connection_invalidated:
+        raise error  # the statement failed, not the connection
+    logging.warning("unavailable: %r", error)
     return Response(status_code=503, headers={"Retry-After": "1"})
