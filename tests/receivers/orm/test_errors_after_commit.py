@@ -72,7 +72,7 @@ def test_retryable_error_after_manual_commit_reports_the_commit(db, orm, with_or
     with pytest.raises(TransactionEnded) as caught, block as connection:
         run = orm.run if with_orm else connection.cursor().execute
         run("UPDATE things SET value = 100")
-        run("COMMIT")
+        orm.end("commit") if with_orm and not isinstance(orm, Django) else run("COMMIT")
         raise StoreBusy("other", "busy")
     assert caught.value.committed
     assert db.things == {1: 100}

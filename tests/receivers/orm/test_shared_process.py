@@ -173,7 +173,7 @@ def test_lost_update_check_bypasses_query_cache_and_custom_query_set(run):
         store, cache, execute = open_store(), {}, SQLCompiler.execute_sql
 
         def cached(self, *arguments, **options):  # like django-cachalot
-            if type(self) is not SQLCompiler:
+            if type(self).__name__ != "SQLCompiler":
                 return execute(self, *arguments, **options)
             return cache.setdefault(self.as_sql(), execute(self, *arguments, **options))
 
