@@ -70,10 +70,10 @@ def _disconnect_child() -> None:
     for block in _open.values():
         block.inherited = True
         source = getattr(block.connection, "_sock", block.connection)  # PyMySQL has no fileno()
-        if hasattr(source, "_transport"):  # nor has asyncpg
-            source = source._transport and source._transport.get_extra_info("socket")
         # SQLite has no socket, and each driver raises a different error for a closed one.
         with contextlib.suppress(Exception), socket.socket(socket.AF_UNIX) as dead:
+            if hasattr(source, "_transport"):  # asyncpg has no fileno() either
+                source = source._transport.get_extra_info("socket")
             os.dup2(dead.fileno(), source.fileno(), inheritable=False)
     _open.clear()
 

@@ -5,6 +5,7 @@
 import asyncio
 import contextlib
 import itertools
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg2.extensions
@@ -270,6 +271,7 @@ def test_cancellation_at_any_await_commits_all_or_nothing_and_leaves_the_session
             await Outbox(store).add(session, "r", b"%d" % token)
 
     async def cancelled(token, n):
+        await session.connection()  # before Python 3.12, waiting for SQLAlchemy's pool can swallow a cancellation
         if reads_first:
             await session.execute(text("SELECT 1"))
         run = Interrupted(job(token), n)
@@ -279,7 +281,7 @@ def test_cancellation_at_any_await_commits_all_or_nothing_and_leaves_the_session
         return run.remaining <= 0
 
     for n in itertools.count(1):
-        orm.runner.run(job(10 * n))
+        orm.runner.run(cancelled(10 * n, 1000))  # a connection's first job has additional awaits
         was_cancelled = orm.runner.run(cancelled(10 * n + 1, n))
         orm.add(2)
         orm.end("rollback")
@@ -289,6 +291,21 @@ def test_cancellation_at_any_await_commits_all_or_nothing_and_leaves_the_session
         if not was_cancelled:
             break
     assert n > 5
+
+
+@on(Asyncpg)
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_forked_child_cannot_close_the_blocks_connection(db, orm):
+    with orm.job({"r": Grant(7)}):
+        orm.add(2)
+        raw = orm.call(lambda session: session.connection().connection.driver_connection)
+        if not (child := os.fork()):
+            try:
+                raw.terminate()  # as its finalizer does
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+    assert 2 in db.things
 
 
 @on(Asyncpg, databases=[Postgres, Pooled])
