@@ -90,7 +90,7 @@ def test_first_readme_example_runs_unmodified(installation: str, request: pytest
     ran = environment.run("python", "-W", "error::DeprecationWarning", "-c", example)
 
     assert (ran.returncode, ran.stderr) == (0, "")
-    assert "one more line" in ran.stdout
+    assert "A's write was rejected" in ran.stdout
 
 
 def test_redis_receiver_import_error_names_extra(bare: Environment) -> None:

@@ -34,7 +34,7 @@ with FencedLock(zk, "reports") as grant:
     report = store.claim("report-7", grant)  # now no older token can write
     report.write(extended(report.read()))"""
 _UNEXPECTED: Final = "Unexpected result: there is a fault in the store, its receiver or this demo."
-_NEXT: Final = "Next: follow the quick start in the README to fence your own store."
+_NEXT: Final = 'Next: follow "Getting started" in the README to fence your own store.'
 
 _GOOD: Final = "bold green"
 _BAD: Final = "bold red"
