@@ -1,4 +1,16 @@
-"""The resources and grants of one ``transaction()`` block, for every SQL store."""
+"""One ``transaction()`` block, from the call to its COMMIT. The names in parentheses are PostgreSQL's and MySQL's.
+
+1. `Job.of` validates the arguments. With an ORM's session, `_orm.orm_block` wraps the remaining steps, and lends its
+   connection as a `Joined`.
+2. `Job.run` waits for each grant's turn, checks the grant, and numbers one `BlockRequest` per resource.
+3. The store takes a connection within `ConnectionLimit` (``PostgresReceiver._block``, ``TransactionRunner.run``).
+4. It begins a transaction and writes the new marks (``open_block``, ``BlockOpener``), with one conditional upsert if
+   they are admitted at once. Otherwise it locks their rows, waits for the holder, and applies `BlockRequest.admit`.
+5. The user's SQL runs. `OpenBlock` registers the connection, for the outbox and forks, and `Guard` detects ORM writes
+   on other connections.
+6. The store verifies that this transaction is still open, and commits (``close_block``, ``TransactionRunner._close``).
+   If it has ended or the response is lost, `TransactionBlock.resolve` reads the outcome from the marks.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +92,6 @@ class Job:
         The user's SQL cannot be hashed, so each request normally gets a random nonce. If ``deduplicate`` is true and no
         other process can share the stamp, the nonce is omitted, so that a repeated op is recognized as a retry.
         """
-        self.check()
         first, *others = self._stamps.values()
         with first.turn, ExitStack() as stack:  # unlike ExitStack, a plain "with" is signal-safe
             for stamps in others:
@@ -95,7 +106,6 @@ class Job:
     async def async_run(
         self, block: Callable[[Sequence[BlockRequest]], AbstractAsyncContextManager[C]]
     ) -> AsyncIterator[C]:
-        self.check()
         async with AsyncExitStack() as stack:
             for stamps in self._stamps.values():
                 await stack.enter_async_context(turn_of(stamps))
