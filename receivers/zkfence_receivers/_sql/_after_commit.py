@@ -8,7 +8,8 @@ from typing import Final
 from ..words import TransactionEnded, ZkfenceError
 
 _DATABASE_MODULES: Final = tuple(
-    f"{name}." for name in ("sqlalchemy", "django.db.utils", "psycopg", "psycopg2", "asyncpg", "pymysql", "MySQLdb")
+    f"{name}."
+    for name in ("sqlalchemy", "django.db.utils", "psycopg", "psycopg2", "asyncpg", "pymysql", "MySQLdb", "sqlite3")
 )
 
 
@@ -16,10 +17,20 @@ def report_commit(error: BaseException, ended: TransactionEnded) -> None:
     """Raise ``ended`` if a retrying caller could take ``error`` for a rollback. Otherwise add it as a note, so that
     the program can still catch its own exceptions.
     """
-    modules = [kind.__module__ for kind in type(error).__mro__]
     packages = (frame.f_globals.get("__package__") for frame, _ in traceback.walk_tb(error.__traceback__))
     if isinstance(error, OSError) and "asyncpg" in packages:  # it has no class of its own for a failure to connect
         raise ended from error
-    if isinstance(error, ZkfenceError) or any(f"{name}.".startswith(_DATABASE_MODULES) for name in modules):
+    if _reports_outcome(error):
         raise ended from error
     error.add_note(str(ended))
+
+
+def note_interrupted_commit(error: BaseException, resource: str) -> None:
+    """Add a note if ``error``, raised while a block was committing, is a cancellation or comes from a signal."""
+    if not (_reports_outcome(error) or isinstance(error, TypeError)):
+        error.add_note(f"{resource!r}: the block was interrupted while committing, so it may have been committed")
+
+
+def _reports_outcome(error: BaseException) -> bool:
+    modules = (f"{kind.__module__}." for kind in type(error).__mro__)
+    return isinstance(error, ZkfenceError) or any(name.startswith(_DATABASE_MODULES) for name in modules)

@@ -34,6 +34,7 @@ from .._receiver_async import turn_of
 from .._request_events import timed_request
 from ..words import Action, Claimant, Stamp, Stamps, check_name
 from ..words._stamp_counter import stamps_at
+from ._after_commit import note_interrupted_commit
 from ._lost_responses import BlockRequest
 
 C = TypeVar("C")
@@ -101,6 +102,11 @@ class Job:
                 connection = stack.enter_context(block(requests))
             self._note_claim()
             yield connection
+            try:
+                stack.close()
+            except BaseException as error:
+                note_interrupted_commit(error, self.resource)
+                raise
 
     @asynccontextmanager
     async def async_run(
@@ -114,6 +120,11 @@ class Job:
                 connection = await stack.enter_async_context(block(requests))
             self._note_claim()
             yield connection
+            try:
+                await stack.aclose()
+            except BaseException as error:
+                note_interrupted_commit(error, self.resource)
+                raise
 
     def _requests(self, stack: ExitStack | AsyncExitStack, deduplicate: bool) -> list[BlockRequest]:
         requests = []

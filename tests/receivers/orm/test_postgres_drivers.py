@@ -19,6 +19,7 @@ from tests.tools.waiting import eventually
 from zkfence_receivers import (
     Outbox,
     PostgresReceiver,
+    ReceiverError,
     RetryableError,
     StaleToken,
     StoreBusy,
@@ -275,22 +276,52 @@ def test_cancellation_at_any_await_commits_all_or_nothing_and_leaves_the_session
         if reads_first:
             await session.execute(text("SELECT 1"))
         run = Interrupted(job(token), n)
-        with contextlib.suppress(asyncio.CancelledError):
+        try:
             await run
-            assert run.remaining > 0, "the cancellation was swallowed"
-        return run.remaining <= 0
+        except asyncio.CancelledError as error:
+            return error
+        assert run.remaining > 0, "the cancellation was swallowed"
+        return None
 
     for n in itertools.count(1):
         orm.runner.run(cancelled(10 * n, 1000))  # a connection's first job has additional awaits
-        was_cancelled = orm.runner.run(cancelled(10 * n + 1, n))
+        error = orm.runner.run(cancelled(10 * n + 1, n))
         orm.add(2)
         orm.end("rollback")
         written = db.store.claim("r", Grant(10 * n + 2)) and db.store.mark("r").written
         assert db.things == {1: written}
         assert db.sql("SELECT body FROM outbox ORDER BY id DESC LIMIT 1") == [(b"%d" % written,)]
-        if not was_cancelled:
+        if error is None:
             break
+        if written == 10 * n + 1:
+            assert "committed" in " ".join(getattr(error, "__notes__", ()))
     assert n > 5
+
+
+@on(Asyncpg, Asyncio)
+def test_task_that_outlives_a_failed_block_cannot_write_into_the_connections_next_transaction(db, orm):
+    orm.claim(1)
+
+    async def sibling(session, started):
+        for key in itertools.count(2):
+            started.set()
+            await session.execute(text(f"INSERT INTO things (id, value) SELECT {key}, 0 FROM pg_sleep(0.01)"))
+
+    async def work():
+        started = asyncio.Event()
+        async with AsyncSession(orm.engine) as session:
+            with pytest.raises(LookupError):
+                async with orm.stores[-1].transaction("r", Grant(7), session):
+                    task = asyncio.create_task(sibling(session, started))
+                    await started.wait()
+                    raise LookupError
+            with pytest.raises(ReceiverError, match="TaskGroup"):
+                await asyncio.wait_for(task, 20)
+        async with orm.engine.begin() as next_user:
+            await next_user.execute(text("UPDATE things SET value = 1"))
+
+    orm.runner.run(work())
+    assert db.things == {1: 1}
 
 
 @on(Asyncpg)

@@ -101,10 +101,22 @@ async def async_orm_block(
     """Run `orm_block` for an ``AsyncSession`` or ``AsyncConnection`` through SQLAlchemy's greenlet bridge."""
     if not hasattr(given, "run_sync"):
         raise _not_a_session("AsyncSession or AsyncConnection", given)
-    block = await given.run_sync(orm_block, job, lambda joined: _Awaited(fence(joined)))
+    from ._sqlalchemy import only_this_task
+
+    connections = []
+
+    def bridged(joined: Joined) -> _Awaited:
+        connections.append(joined.owner)
+        return _Awaited(fence(joined))
+
+    def leave(_: object, *error: Any) -> Any:
+        with only_this_task(connections[0], job.resource):
+            return block.__exit__(*error)
+
+    block = await given.run_sync(orm_block, job, bridged)
     async with contextlib.AsyncExitStack() as stack:
         await given.run_sync(lambda _: block.__enter__())
-        stack.push_async_exit(lambda *error: given.run_sync(lambda _: block.__exit__(*error)))
+        stack.push_async_exit(lambda *error: given.run_sync(leave, *error))
         yield given
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import sys
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -13,7 +14,7 @@ from sqlalchemy import event
 from sqlalchemy.engine import Engine, NestedTransaction
 from sqlalchemy.exc import DBAPIError, InvalidRequestError
 
-from ...words import UnverifiedStore
+from ...words import ReceiverError, UnverifiedStore
 from .._job import Job
 from ._block import Joined, OrmBlock
 from ._hooks import SQLALCHEMY, enabled
@@ -56,6 +57,23 @@ if enabled():
 def _listen(listeners: contextlib.ExitStack, target: object, name: str, listener: Callable[..., None]) -> None:
     event.listen(target, name, listener)
     listeners.callback(event.remove, target, name, listener)
+
+
+@contextlib.contextmanager
+def only_this_task(connection: Any, resource: str) -> Iterator[None]:
+    """Reject other tasks' statements while a block ends. One that the driver queued behind COMMIT or ROLLBACK would
+    begin another transaction, which the connection's next user could commit.
+    """
+    task = asyncio.current_task()
+
+    def check(*_: object) -> None:
+        if asyncio.current_task() is not task:
+            message = "the transaction() block has ended. Wait for all tasks that use its session before leaving it"
+            raise ReceiverError(resource, f"{resource!r}: {message}, for example with asyncio.TaskGroup")
+
+    with contextlib.ExitStack() as listeners:
+        _listen(listeners, connection, "before_cursor_execute", check)
+        yield
 
 
 class ConnectionBlock(OrmBlock):
