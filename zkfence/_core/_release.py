@@ -86,16 +86,11 @@ def guid_of(data: bytes) -> str | None:
 
 
 def ensure_deleted(
-    path: str,
-    czxid: int,
-    *,
-    is_own: bool = False,
-    extra_write: SetData | None = None,
-    leaving: PastHolder | None = None,
+    path: str, czxid: int, *, is_own: bool = False, write: SetData | None = None, leaving: PastHolder | None = None
 ) -> Steps[None]:
     """Delete the node with this creation id, retrying until confirmed. Raises `SessionLost` if the session expires.
 
-    The write ``extra_write`` is applied in the same transaction. It is skipped if the node was already deleted, or if
+    ``write`` is applied in the same transaction. It is skipped if the node was already deleted, or if
     ZooKeeper rejects the transaction because of an ACL or a quota.
 
     A recreated namespace may have another node at the same path, so the creation id is checked first, unless ``is_own``
@@ -107,7 +102,7 @@ def ensure_deleted(
             if _is_gone(stat, czxid):
                 return
         try:
-            yield from send_one(_deletion(path, extra_write), leaving if is_own else None)
+            yield from send_one(_deletion(path, write), leaving if is_own else None)
         except Throttled:
             continue
         except ConnectionLost:
@@ -115,9 +110,9 @@ def ensure_deleted(
         except NoNode:
             return
         except LockError:
-            if extra_write is None:
+            if write is None:
                 raise
-            extra_write = None
+            write = None
         else:
             return
 
@@ -146,7 +141,7 @@ def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
         is_own = attempt.owns_path(session)
         leaving = _past_holder(attempt) if is_own and session.is_awaited(attempt.path) else None
         yield from ensure_deleted(
-            attempt.path, attempt.czxid, is_own=is_own, extra_write=_watermark(attempt), leaving=leaving
+            attempt.path, attempt.czxid, is_own=is_own, write=_watermark(attempt), leaving=leaving
         )
     if attempt.state is AttemptState.CREATING or attempt.lost_creates:
         for created in (yield from find_own_nodes(attempt, session)):
@@ -194,8 +189,8 @@ def _mark_deleted(attempt: Attempt) -> None:
     attempt.lost_creates = False
 
 
-def _deletion(path: str, extra_write: SetData | None) -> Delete | Multi:
-    return Delete(path) if extra_write is None else Multi((Delete(path), extra_write))
+def _deletion(path: str, write: SetData | None) -> Delete | Multi:
+    return Delete(path) if write is None else Multi((Delete(path), write))
 
 
 def _past_holder(attempt: Attempt) -> PastHolder | None:

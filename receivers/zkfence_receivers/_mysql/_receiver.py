@@ -11,8 +11,8 @@ from .._health import trial_block
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration
 from .._sql._connection_limit import ConnectionLimit
-from .._sql._job import Grants, Job
-from .._sql._orm import OWN_LEVEL, DjangoConnection, Joined, SqlAlchemySession, orm_block, watch_orms
+from .._sql._job import Grants, IsolationLevel, Job, check_isolation_level
+from .._sql._orm import DjangoConnection, SqlAlchemySession, orm_block, watch_orms
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _floors, _protected_tables, _routines, _tables, _upgrade
@@ -20,7 +20,7 @@ from ._connections import DEFAULT_ISOLATION, Connect, Connection, MySQLSessionPo
 from ._protected_tables import admin_session
 from ._protocol import MySQLProtocol
 from ._settings import MySQLSettings
-from ._transaction import ISOLATION_LEVELS, IsolationLevel, TransactionRunner
+from ._transaction import TransactionRunner
 from ._url import connection_factory
 
 S = TypeVar("S", bound=SqlAlchemySession | DjangoConnection)
@@ -250,14 +250,8 @@ class MySQLReceiver(Receiver):
     def _transaction(
         self, job: Job, session: object, isolation: IsolationLevel
     ) -> contextlib.AbstractContextManager[Any]:
-        if isolation not in ISOLATION_LEVELS:
-            raise ValueError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, got {isolation!r}")
-        if session is not None and isolation != DEFAULT_ISOLATION:
-            raise ValueError(OWN_LEVEL)
-
-        def fence(joined: Joined | None = None) -> contextlib.AbstractContextManager[Connection]:
-            return job.run(partial(self._transactions.run, isolation=isolation, joined=joined))
-
+        check_isolation_level(isolation, DEFAULT_ISOLATION, session)
+        fence = partial(job.run, self._transactions.run, isolation)
         return fence() if session is None else orm_block(session, job, fence, self._transactions.database)
 
 

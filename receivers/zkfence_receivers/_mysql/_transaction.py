@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Any
 
 import pymysql
 
+from .._sql._job import IsolationLevel
 from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, annotate_outcome, connection_lost
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import Joined, orm_write_guard
@@ -29,9 +30,6 @@ from ._errors import (
 from ._orm_connection import JoinedSession
 from ._protocol import MySQLProtocol, translated
 from ._settings import MySQLSettings
-
-IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
-ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
 
 class TransactionRunner:

@@ -13,7 +13,7 @@ from psycopg.pq import TransactionStatus
 from .._health import trial_block
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration
-from .._sql._job import Grants, Job
+from .._sql._job import Grants, IsolationLevel, Job, check_isolation_level
 from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import DjangoConnection, Joined, SqlAlchemySession, orm_block, orm_write_guard, watch_orms
@@ -24,7 +24,6 @@ from ._connections import BorrowedConnection, DatabaseArg, connections_of, drive
 from ._drivers import status_of
 from ._orm_connection import JoinedConnection
 from ._protocol import PostgresProtocol
-from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
 from ._sessions import block_mode
 from ._settings import Durability, PostgresSettings
@@ -256,11 +255,8 @@ class PostgresReceiver(Receiver):
     def _transaction(
         self, job: Job, session: object, isolation: IsolationLevel
     ) -> contextlib.AbstractContextManager[Any]:
-        check_isolation_level(isolation, joined=session is not None)
-
-        def fence(joined: Joined | None = None) -> contextlib.AbstractContextManager[Connection]:
-            return job.run(partial(self._block, isolation=isolation, joined=joined))
-
+        check_isolation_level(isolation, "READ COMMITTED", session)
+        fence = partial(job.run, self._block, isolation)
         return fence() if session is None else orm_block(session, job, fence, self._database)
 
     @contextlib.contextmanager

@@ -12,7 +12,7 @@ import psycopg
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver
 from .._shared._durations import Duration
-from .._sql._job import Grants, Job
+from .._sql._job import Grants, IsolationLevel, Job, check_isolation_level
 from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import AsyncSqlAlchemySession, Joined, async_orm_block, orm_write_guard, watch_orms
@@ -23,7 +23,6 @@ from ._connections_async import BorrowedConnection, DatabaseArg, connections_of,
 from ._drivers import status_of
 from ._orm_connection_async import JoinedConnection
 from ._protocol import PostgresProtocol
-from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
 from ._sessions import block_mode
 from ._settings import Durability, PostgresSettings
@@ -162,11 +161,8 @@ class PostgresReceiver(Receiver):
     def _transaction(
         self, job: Job, session: object, isolation: IsolationLevel
     ) -> contextlib.AbstractAsyncContextManager[Any]:
-        check_isolation_level(isolation, joined=session is not None)
-
-        def fence(joined: Joined | None = None) -> contextlib.AbstractAsyncContextManager[AsyncConnection]:
-            return job.async_run(partial(self._block, isolation=isolation, joined=joined))
-
+        check_isolation_level(isolation, "READ COMMITTED", session)
+        fence = partial(job.async_run, self._block, isolation)
         return fence() if session is None else async_orm_block(session, job, fence)
 
     @contextlib.asynccontextmanager

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, TypeAlias
+from typing import Final, TypeAlias
 
 from psycopg import Error, errors
 
 from .._receiver import Request
+from .._sql._job import IsolationLevel
 from .._sql._lost_responses import BlockRequest, ConnectionLost
-from .._sql._orm import OWN_LEVEL
 from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token, UnsafeStore
 from ..words._admit import floor_of
 from ._errors import busy
@@ -19,9 +19,6 @@ from ._floors import floor_in
 from ._schema import Tables, from_ascii, mark_of
 from ._settings import RESTORE_TIMEOUT_STATEMENT, PostgresSettings
 from ._steps import Reconnect, Restart, Row, Send, Statement, Steps
-
-IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
-ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
 Progress: TypeAlias = tuple[bytes, bytes | None]  # the PID of a COPY, and the bytes that it has processed
 
@@ -33,14 +30,6 @@ _USES_TRIGGERS: Final = """SELECT nullif(size > 0 AND current_setting('transacti
 _REPLICA: Final = "session_replication_role = replica disables floors and protected tables. Unset it, and reconnect"
 _LOCK_ATTEMPTS: Final = 20
 _COPIES: Final = Statement(b"SELECT pid, bytes_processed FROM pg_stat_progress_copy")  # PostgreSQL 14 and later
-
-
-def check_isolation_level(level: str, *, joined: bool) -> None:
-    """Raise ValueError if the level is unknown, or if a non-default level is passed together with an ORM session."""
-    if joined and level != ISOLATION_LEVELS[0]:
-        raise ValueError(OWN_LEVEL)
-    if level not in ISOLATION_LEVELS:
-        raise ValueError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, got {level!r}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ import psycopg
 from psycopg.errors import DivisionByZero, InFailedSqlTransaction, ReadOnlySqlTransaction
 from psycopg.pq import TransactionStatus
 
+from .._sql._job import IsolationLevel
 from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, Unreachable, annotate_outcome
 from .._sql._orm import Joined
 from ..words import Mark, Mode, OutcomeUnknown, ReceiverError, StoreFailed, TransactionEnded
@@ -19,7 +20,7 @@ from ..words._admit import floor_of
 from ._drivers import driver_error, is_reported_on, status_of
 from ._errors import translate
 from ._protocol import PostgresProtocol
-from ._row_lock import IsolationLevel, check_replica, lock
+from ._row_lock import check_replica, lock
 from ._settings import JOIN, SENTINEL, before_commit
 from ._steps import (
     AsyncConnection,

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -26,7 +26,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
-from typing import Self, TypeAlias, TypeVar
+from typing import Literal, Self, TypeAlias, TypeVar, get_args
 
 from .._receiver import diagnosing
 from .._receiver_async import diagnosing as async_diagnosing
@@ -39,6 +39,17 @@ from ._lost_responses import BlockRequest
 
 C = TypeVar("C")
 Grants: TypeAlias = Mapping[str, Claimant | Stamp]
+IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
+
+
+def check_isolation_level(level: str, default: str, session: object) -> None:
+    if level not in (levels := get_args(IsolationLevel)):
+        raise ValueError(f"isolation_level must be one of {', '.join(levels)}, got {level!r}")
+    if session is not None and level != default:
+        raise ValueError(
+            "a session has its own isolation level: omit isolation_level here, and set it on the engine or connection "
+            "with execution_options(isolation_level=…)"
+        )
 
 
 class Job:
@@ -86,9 +97,9 @@ class Job:
 
     @contextmanager
     def run(
-        self, block: Callable[[Sequence[BlockRequest]], AbstractContextManager[C]], *, deduplicate: bool = False
+        self, block: Callable[..., AbstractContextManager[C]], *extra: object, deduplicate: bool = False
     ) -> Iterator[C]:
-        """Run ``block``, a context manager that admits the requests on entry and commits on exit.
+        """Run ``block(requests, *extra)``, a context manager that admits the requests on entry and commits on exit.
 
         The user's SQL cannot be hashed, so each request normally gets a random nonce. If ``deduplicate`` is true and no
         other process can share the stamp, the nonce is omitted, so that a repeated op is recognized as a retry.
@@ -99,7 +110,7 @@ class Job:
                 stack.enter_context(stamps.turn)
             requests = self._requests(stack, deduplicate)
             with diagnosing(self._grants):
-                connection = stack.enter_context(block(requests))
+                connection = stack.enter_context(block(requests, *extra))
             self._note_claim()
             yield connection
             try:
@@ -109,15 +120,13 @@ class Job:
                 raise
 
     @asynccontextmanager
-    async def async_run(
-        self, block: Callable[[Sequence[BlockRequest]], AbstractAsyncContextManager[C]]
-    ) -> AsyncIterator[C]:
+    async def async_run(self, block: Callable[..., AbstractAsyncContextManager[C]], *extra: object) -> AsyncIterator[C]:
         async with AsyncExitStack() as stack:
             for stamps in self._stamps.values():
                 await stack.enter_async_context(turn_of(stamps))
             requests = self._requests(stack, False)
             async with async_diagnosing(self._grants):
-                connection = await stack.enter_async_context(block(requests))
+                connection = await stack.enter_async_context(block(requests, *extra))
             self._note_claim()
             yield connection
             try:

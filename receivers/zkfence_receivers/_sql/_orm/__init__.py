@@ -15,7 +15,7 @@ commits on exit. This package contains everything that is specific to an ORM.
 
 from __future__ import annotations
 
-from ._block import AUTOCOMMIT, OWN_LEVEL, WRONG_DRIVER, Joined
+from ._block import AUTOCOMMIT, WRONG_DRIVER, Joined
 from ._dispatch import (
     AsyncSqlAlchemySession,
     DjangoConnection,
@@ -31,7 +31,6 @@ from ._dispatch import (
 
 __all__ = [
     "AUTOCOMMIT",
-    "OWN_LEVEL",
     "WRONG_DRIVER",
     "AsyncSqlAlchemySession",
     "DjangoConnection",

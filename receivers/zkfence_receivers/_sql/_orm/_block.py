@@ -21,10 +21,6 @@ WRONG_DRIVER: Final = (
     "see `zkfence docs sql-protocol`"
 )
 AUTOCOMMIT: Final = "the SQLAlchemy session is in AUTOCOMMIT mode, where every statement is a transaction of its own"
-OWN_LEVEL: Final = (
-    "a session has its own isolation level: omit isolation_level here, and set it on the engine or connection with "
-    "execution_options(isolation_level=…)"
-)
 
 
 @dataclass(slots=True)
