@@ -60,7 +60,7 @@ class _Side:
             raise WorkerFailed(f"the workers completed {self._jobs} jobs, but the store has the totals {totals}")
 
 
-def _measure(name: str, latency: float, servers: Servers, options: argparse.Namespace) -> None:
+def _measure(name: str, latency: float, servers: Servers, warm_up: float, options: argparse.Namespace) -> None:
     """Print one row for each number of processes."""
     with ExitStack() as stack:
 
@@ -74,7 +74,7 @@ def _measure(name: str, latency: float, servers: Servers, options: argparse.Name
             command = [sys.executable, "-m", "benchmarks._jobs._worker", name, side, *places]
             workers = [WorkerProcess(command, logs / f"{side}-{number}") for number in range(max(options.processes))]
             sides.append(_Side([stack.enter_context(each) for each in workers]))
-            sides[-1].run(len(workers), options.warm_up)
+            sides[-1].run(len(workers), warm_up)
         for processes in options.processes:
             rounds: dict[_Side, list[_Round]] = {side: [] for side in sides}
             for number in range(options.rounds):
@@ -103,17 +103,19 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--latency", type=list_of(float), default=[0, 1], help="ms added to each round trip")
     parser.add_argument("--processes", type=list_of(count), default=[1, 4])
     parser.add_argument("--servers", type=count, default=3, help="size of the ensemble")
-    parser.add_argument("--rounds", type=count, default=7)
-    parser.add_argument("--seconds", type=seconds, default=1.0, help="duration of each side's turn in a round")
+    parser.add_argument("--rounds", type=count, default=15)
+    parser.add_argument("--seconds", type=seconds, default=0.5, help="duration of each side's turn in a round")
     parser.add_argument("--warm-up", type=seconds, default=4.0, help="seconds for each store and side")
     options = parser.parse_args(arguments)
     if unknown := set(options.only) - set(STORES):
         parser.error(f"unknown store {unknown.pop()!r}; choose from {', '.join(STORES)}")
     print(*(f"{name}: {fact}" for name, fact in describe().items()), "", _HEADER, sep="\n")  # noqa: T201
     with Servers(options.servers, fsync=True) as servers:
+        warm_up = 5 * options.warm_up  # the first store also waits for ZooKeeper's JIT compiler
         for latency in options.latency:
             for name in options.only:
-                _measure(name, latency, servers, options)
+                _measure(name, latency, servers, warm_up, options)
+                warm_up = options.warm_up
 
 
 if __name__ == "__main__":
