@@ -13,13 +13,15 @@ SEEDS ?= 20000
 MINUTES ?= 10
 TESTS ?= tests/receivers
 # The tests that use ZooKeeper, Redis, Valkey, PostgreSQL or MySQL. Galera needs MariaDB.
-CURRENT_TESTS := tests/current/check_versions.py tests/client tests/locks tests/locks_async tests/session \
+# The drills are longest, so they start first.
+CURRENT_TESTS := tests/current/check_versions.py \
+	$(addprefix tests/drills/test_,moves.py rolling_upgrade.py switchover.py upgrade.py) \
+	tests/client tests/locks tests/locks_async tests/session \
 	$(addprefix tests/cli/test_,check.py locks.py redis.py repair.py store_health.py stores.py) \
 	$(addprefix tests/compat/test_,mixed_workers.py stores.py zookeeper.py) \
 	tests/compat/test_wire.py::test_redis_function_responses_are_unchanged \
 	$(addprefix tests/receivers/,mysql orm outbox postgres redis test_renewed_secrets.py test_sql_timeouts.py test_urls.py) \
 	$(addprefix tests/testing/test_,ensemble.py mariadb.py postgres.py redis.py) tests/deployment \
-	$(addprefix tests/drills/test_,moves.py rolling_upgrade.py switchover.py upgrade.py) \
 	$(addprefix --ignore tests/client/test_,frames.py ping_timer.py result.py wakeup_socketpair.py) \
 	$(addprefix --ignore tests/session/test_,background_tasks.py driver.py lease.py) \
 	--ignore tests/receivers/mysql/test_galera.py -k 'not (sqlite or [files or [s3 or [google or [etags or [objects)'
