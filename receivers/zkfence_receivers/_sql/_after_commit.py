@@ -1,4 +1,4 @@
-"""Reports errors that occur after a block's commit, so that the caller does not repeat the block."""
+"""Reports errors that occur during or after a block's commit, so that the caller does not repeat the block."""
 
 from __future__ import annotations
 
