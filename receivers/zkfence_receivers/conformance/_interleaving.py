@@ -11,7 +11,7 @@ import sysconfig
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -122,19 +122,23 @@ class Stepper:
 
         If ``slow`` never reaches that line, ``fast`` runs after it.
         """
-        running: list[Future[T]] = []
+        # Submit in advance: `slow` may be paused inside another submit(), which holds a lock that all executors share.
+        start = threading.Event()
+        self._fast.submit(start.wait)
+        running = self._fast.submit(fast)
 
         def run_fast() -> None:
-            running.append(self._fast.submit(fast))
+            start.set()
             deadline = time.monotonic() + _MAX_WAIT
-            while wait(running, self._timeout).not_done and _any_thread_busy() and time.monotonic() < deadline:
+            while wait([running], self._timeout).not_done and _any_thread_busy() and time.monotonic() < deadline:
                 pass
 
         self._on_pause = run_fast
-        first = self._run(slow, step)
-        if not running:
-            run_fast()
-        return first, running[0].result()
+        try:
+            first = self._run(slow, step)
+        finally:
+            start.set()
+        return first, running.result()
 
     def _run(self, slow: Callable[[], S], stop_at: int) -> S:
         self._steps, self._stop_at, self._after_calls = 0, stop_at, set()
