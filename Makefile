@@ -7,7 +7,8 @@
 BIN := .venv/bin
 # Four processes keep two cores busy while tests wait for servers. Each has separate servers.
 # A file runs in one process. Files run in name order, because the last ones are short.
-PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
+# A crashed process ends the run, because its replacement would repeat the test that crashed.
+PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder --max-worker-restart 0
 SHARED_CLASSES := JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"'
 SEEDS ?= 20000
 MINUTES ?= 10

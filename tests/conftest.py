@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import gc
 import logging
 import os
@@ -52,6 +53,8 @@ _SECOND_TIER = {
     )
 }
 
+_STDERR = pytest.StashKey[int]()
+
 
 def pytest_addoption(parser):
     parser.addoption(
@@ -73,8 +76,9 @@ def _tier_of(item):
     return "second" if item.get_closest_marker("slow") or item.path.parent in _SECOND_TIER else "first"
 
 
-def pytest_configure():
-    """Move pytest's temporary directories off tmpfs (/tmp on Debian 13), which the health check rejects."""
+def pytest_configure(config):
+    config.stash[_STDERR] = os.dup(2)  # the descriptor is redirected while tests run
+    # Move pytest's temporary directories off tmpfs (/tmp on Debian 13), which the health check rejects.
     if mount_of(os.path.realpath(tempfile.gettempdir())).kind == "tmpfs":
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/var/tmp")
 
@@ -83,6 +87,19 @@ def pytest_collection_finish():
     """Exclude modules and test items from garbage collection. Scanning them stalls all threads for half a second."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_exception_interact(node):
+    """Print all stacks and exit if the teardown of a failed test hangs. pytest-timeout stops its timer on a failure."""
+    if isinstance(node, pytest.Item):
+        faulthandler.dump_traceback_later(
+            float(node.config.getini("timeout")), file=node.config.stash[_STDERR], exit=True
+        )
+
+
+def pytest_runtest_logfinish():
+    faulthandler.cancel_dump_traceback_later()
 
 
 def pytest_terminal_summary(terminalreporter):
