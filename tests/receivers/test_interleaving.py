@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import threading
+from contextlib import closing
 
 import pytest
 
@@ -43,3 +45,9 @@ def test_error_before_the_pause_propagates_and_the_stepper_closes():
     with pytest.raises(KeyError, match="slow"):
         stepper.interleave(request, int, 100)
     stepper.close()
+
+
+def test_other_request_runs_before_the_paused_one_ends():
+    ran = threading.Event()
+    with closing(Stepper()) as stepper:
+        assert stepper.interleave(lambda: ran.wait(30), ran.set, 1) == (True, None)
