@@ -81,9 +81,10 @@ IF OLD.resource <> '{RESOURCE}' THEN
 END IF"""
 STATEMENTS: Final = (_TABLE, _RETIREMENTS, _CHECK, *_TRIGGERS, _COUNT)
 
+# While an upgrade replaces a trigger on MySQL, its spare copy enforces the floors.
 _INSTALLED: Final = """
-SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE()
-    AND event_object_table = 'zkfence_resources' AND trigger_name IN ('zkfence_floor_insert', 'zkfence_floor_update')"""
+SELECT DISTINCT event_manipulation FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+    AND event_object_table = 'zkfence_resources' AND trigger_name REGEXP '^zkfence_floor_(insert|update)(_spare)?$'"""
 _READ: Final = "SELECT prefix, token FROM {0}.zkfence_floors"
 _RAISE: Final = "INSERT INTO {0}.zkfence_floors VALUES (%s, %s) ON DUPLICATE KEY UPDATE token = GREATEST(token, %s)"
 _PAGE: Final = """

@@ -14,9 +14,10 @@ import pytest
 from tests.cli.tools.receiver_command import run as run_command
 from tests.compat.tools.baselines import environment_for, sources_of
 from tests.tools.waiting import eventually
-from zkfence_receivers import MySQLReceiver, StoreFailed
+from zkfence_receivers import MySQLReceiver, StaleToken, StoreFailed
 from zkfence_receivers._mysql._connections import MySQLSession
 from zkfence_receivers.conformance import Grant
+from zkfence_receivers.conformance._grant import stamp
 
 from .tools.guard import account, fence, rejected, run
 
@@ -43,6 +44,29 @@ def store(bench, old_script):
     store = bench.open()
     store.protect("numbers", resource="r")
     return store
+
+
+@pytest.fixture
+def interrupted_steps(store, monkeypatch):
+    """An iterator that upgrades the store, and yields after each statement that changes a routine or trigger."""
+    real, seen = MySQLSession.run, set()
+
+    def interrupt_after_new_step(session, statement, *parameters):
+        cursor = real(session, statement, *parameters)
+        if statement.startswith(("CREATE P", "CREATE TR", "CREATE OR", "DROP", "GRANT")) and statement not in seen:
+            seen.add(statement)
+            raise InterruptedError
+        return cursor
+
+    def steps():
+        while store._outdated_routines():
+            with contextlib.suppress(InterruptedError):
+                store.migrate(routines=True)
+            yield
+        assert len(seen) > 5
+
+    monkeypatch.setattr(MySQLSession, "run", interrupt_after_new_step)
+    return steps()
 
 
 def grants(bench):
@@ -105,25 +129,13 @@ def test_upgrade_under_load_keeps_grants_and_loses_no_write(bench, store):
         assert (grants(bench), store._outdated_routines(), bench.numbers) == (before, [], [len(committed)])
 
 
-def test_upgrade_interrupted_at_every_step_stays_closed_and_keeps_grants(bench, store, monkeypatch):
+def test_upgrade_interrupted_at_every_step_stays_closed_and_keeps_grants(bench, store, interrupted_steps):
     store.claim("r", Grant(8))
     store._raise_floor("closed/", 2**63 - 1, all_upgraded=False)
-    real, seen = MySQLSession.run, set()
-
-    def interrupt_after_new_step(session, statement, *parameters):
-        cursor = real(session, statement, *parameters)
-        if statement.startswith(("CREATE P", "CREATE TR", "CREATE OR", "DROP", "GRANT")) and statement not in seen:
-            seen.add(statement)
-            raise InterruptedError
-        return cursor
-
-    monkeypatch.setattr(MySQLSession, "run", interrupt_after_new_step)
     with account(bench, *GRANTS) as login, bench.connect() as connection:
         bench.sql(f"GRANT EXECUTE ON PROCEDURE zkfence_bypass TO {login['user']}@'127.0.0.1' WITH GRANT OPTION")
         before = grants(bench)
-        while store._outdated_routines():
-            with contextlib.suppress(InterruptedError):
-                store.migrate(routines=True)
+        for _ in interrupted_steps:
             for write in (
                 functools.partial(run, connection, UPDATE),
                 functools.partial(fence, connection, "r", 7),
@@ -132,7 +144,18 @@ def test_upgrade_interrupted_at_every_step_stays_closed_and_keeps_grants(bench, 
                 with pytest.raises(pymysql.Error, match=r"3100[12]|1305"):
                     write()
                 connection.rollback()
-        assert (grants(bench), len(seen) > 5) == (before, True)
+        assert grants(bench) == before
+
+
+def test_marks_are_retired_after_every_step_of_upgrade(store, interrupted_steps):
+    for token, _ in enumerate(interrupted_steps, 1):
+        stale = stamp(token, lock="n/order-7")
+        store.claim("order-7", stale)
+        store._check_retirement(all_upgraded=False)
+        store._raise_floor("n/order-", token + 1, all_upgraded=False)
+        assert sum(store._retire("n/order-")) == 1
+        with pytest.raises(StaleToken), store.transaction("order-7", stale):
+            pass
 
 
 def test_upgrade_gives_way_to_blocks_that_wait_for_each_other(bench, store):
