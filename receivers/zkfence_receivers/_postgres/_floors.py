@@ -13,6 +13,15 @@ from ..words import Token
 
 _STALE: Final = REJECTIONS["stale-token"]
 
+# A rebuilt marks table has no triggers, and may have lost rows too, so no mark may be created without them.
+TRIGGERS_FIRE: Final = """(SELECT count(*) = 2 FROM pg_trigger WHERE tgrelid = to_regclass({marks_literal})
+            AND tgname IN ('check_floor', 'keep_written') AND tgenabled IN ('O', 'A'))"""
+NO_TRIGGERS: Final = (
+    "the triggers that enforce floors (check_floor and keep_written) are missing or disabled. If the marks table was "
+    "restored or rebuilt, verify its rows. Call migrate(), or run the SQL from `zkfence receiver postgres migration`, "
+    "and enable the triggers"
+)
+
 MIGRATION: Final = f"""\
 -- A resource without a mark rejects every token below the highest floor whose prefix matches the lock. The row with
 -- the empty prefix matches nothing; it is written whenever a floor rises. Never lower or delete a row.

@@ -8,18 +8,13 @@ import psycopg
 
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import StoreFailed, Token, UnsafeStore
+from ._floors import NO_TRIGGERS, TRIGGERS_FIRE
 from ._protocol import PostgresProtocol
 from ._schema import HAZARDS, MARK_FORMAT, to_ascii
 from ._settings import KEEP_DURABLE
 from ._steps import Row, Send, Statement, Steps
 
 _HAZARDS: Final = f"SELECT convert_to(hazard, 'UTF8') FROM ({HAZARDS}) AS found"  # noqa: S608
-# For each trigger function that exists, whether it fires on the table that is now named marks.
-_TRIGGERS: Final = """
-    SELECT EXISTS (SELECT FROM pg_trigger JOIN pg_class AS c ON c.oid = tgrelid
-        WHERE tgfoid = p.oid AND relnamespace = n.oid AND relname = 'marks' AND tgenabled IN ('O', 'A'))::text
-    FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
-    WHERE nspname = {name} AND proname IN ('check_floor', 'keep_written')"""
 _PREPARE: Final = f"SELECT set_config('lock_timeout', %s, true), {KEEP_DURABLE}".encode()
 _RAISE: Final = """
     INSERT INTO {floors} AS f VALUES ('', 0), (%s, %s::bigint)
@@ -38,18 +33,16 @@ _DELETE: Final = f"""
     SELECT (SELECT max(resource) FROM page), (SELECT count(*)::text FROM deleted)"""  # noqa: S608
 
 
-def check_triggers(protocol: PostgresProtocol, *, optional: bool = False) -> Steps[None]:
-    """Raise unless the tables keep marks and enforce floors. ``optional`` accepts a schema that predates floors."""
+def check_hazards(protocol: PostgresProtocol) -> Steps[None]:
     for [hazard] in (yield from protocol.query("", protocol.tables.statement(_HAZARDS))):
         raise UnsafeStore("", (hazard or b"").decode())
-    enabled = yield from protocol.query("", protocol.tables.statement(_TRIGGERS))
-    if enabled != [[b"true"]] * 2 and (enabled or not optional):
-        raise StoreFailed(
-            "",
-            "the triggers that enforce floors (check_floor and keep_written) are missing or disabled. If the marks "
-            "table was restored or rebuilt, verify its rows. Call migrate(), or run the SQL from `zkfence receiver "
-            "postgres migration`, and enable the triggers",
-        )
+
+
+def check_triggers(protocol: PostgresProtocol) -> Steps[None]:
+    """Raise unless the tables keep marks and enforce floors."""
+    yield from check_hazards(protocol)
+    if not (yield from protocol.query("", protocol.tables.statement(f"SELECT WHERE {TRIGGERS_FIRE}"))):
+        raise StoreFailed("", NO_TRIGGERS)
 
 
 def raise_floor(protocol: PostgresProtocol, prefix: str, floor: Token) -> Steps[Token]:

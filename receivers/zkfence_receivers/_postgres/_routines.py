@@ -6,6 +6,7 @@ from typing import Final
 
 from .._sql._protection import REJECTIONS
 from ..words import MAX_OP, Action, digest_of
+from ._floors import NO_TRIGGERS, TRIGGERS_FIRE
 
 # The routine cannot see the caller's SQL, so the request number alone identifies a transaction.
 _DIGEST: Final = digest_of(Action.CHANGE, b"")
@@ -154,6 +155,8 @@ BEGIN
             VALUES (name, 1, its_token, its_lock, its_holder, 0, '', '') ON CONFLICT DO NOTHING;
         IF FOUND AND EXISTS (SELECT FROM {{data}} AS d WHERE d.resource = name) THEN
             ignored := {{schema}}.reject('unfenced', resource, 'The data is in the receiver''s own table.');
+        ELSIF NOT {TRIGGERS_FIRE} THEN
+            ignored := {{schema}}.reject('unsafe-store', resource, 'Here, {NO_TRIGGERS}.');
         END IF;
         SELECT * INTO mark FROM {{marks}} AS m WHERE m.resource = name FOR UPDATE;
     END IF;

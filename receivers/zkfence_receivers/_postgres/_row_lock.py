@@ -15,7 +15,7 @@ from .._sql._lost_responses import BlockRequest, ConnectionLost
 from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token, UnsafeStore
 from ..words._admit import floor_of
 from ._errors import busy
-from ._floors import floor_in
+from ._floors import NO_TRIGGERS, TRIGGERS_FIRE, floor_in
 from ._schema import Tables, from_ascii, mark_of
 from ._settings import RESTORE_TIMEOUT_STATEMENT, PostgresSettings
 from ._steps import Reconnect, Restart, Row, Send, Statement, Steps
@@ -27,6 +27,10 @@ READ_FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> '
 _USES_TRIGGERS: Final = """SELECT nullif(size > 0 AND current_setting('transaction_isolation') <> 'read committed'
     OR EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc(quote_ident({name}) || '.protected')), false),
     nullif(size, 0) FROM pg_relation_size(to_regclass({floors_literal})) AS size"""
+# A schema that predates floors has no triggers. Read the catalogs, because the snapshot may predate its migration.
+_MAY_CREATE_MARK: Final = f"""SELECT WHERE {TRIGGERS_FIRE}
+    OR NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass({{floors_literal}}))
+    AND NOT EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc(quote_ident({{name}}) || '.check_floor'))"""  # noqa: S608
 _REPLICA: Final = "session_replication_role = replica disables floors and protected tables. Unset it, and reconnect"
 _LOCK_ATTEMPTS: Final = 20
 _COPIES: Final = Statement(b"SELECT pid, bytes_processed FROM pg_stat_progress_copy")  # PostgreSQL 14 and later
@@ -170,13 +174,16 @@ def _lock_once(
     if stamp is None:
         return LockedRow(None)
     reserve = tables.reserve(resource, Mark(stamp.token, None, stamp.lock, stamp.holder))
+    checks = tables.present(resource), tables.statement(_MAY_CREATE_MARK)
     try:
-        inserted, found, present = yield Send((reserve, tables.lock(resource), tables.present(resource)))
+        inserted, found, present, allowed = yield Send((reserve, tables.lock(resource), *checks))
     except Error as error:
         if (floor := floor_in(error)) is None:
             raise
         raise StaleToken(resource, stamp, None, floor=floor) from None
     yield from check_replica(tables, resource, server_settings.rows[0])
+    if not allowed.rows:
+        raise UnsafeStore(resource, f"{resource!r}: nothing was changed, because {NO_TRIGGERS}")
     if inserted.tag == "INSERT 0 1":
         return LockedRow(None, data_present=bool(present.rows))
     if not found.rows:

@@ -291,13 +291,13 @@ class Tables:
 
 @lru_cache
 def _open_template(rows: int, claimed: bool) -> str:
-    """Return the upsert for ``rows`` requests. It skips a resource that has data but no mark (`Unfenced`). If
-    ``claimed`` is true, it also skips a missing or lower mark, which means that the store has lost the claim.
+    """Return the upsert for ``rows`` requests. It creates no mark if the resource has data (`Unfenced`) or the table
+    lacks its triggers. If ``claimed`` is true, it skips any missing or lower mark: the store has lost the claim.
     """
     has_mark, has_data = _HAS_ROW.format(table="{marks}"), _HAS_ROW.format(table="{data}")
     return (
         _OPEN.replace("<rows>", ", ".join([_OPEN_ROW] * rows))
-        .replace("<may_insert>", has_mark if claimed else f"(NOT {has_data} OR {has_mark})")
+        .replace("<may_insert>", has_mark if claimed else f"({has_mark} OR NOT {has_data} AND {_floors.TRIGGERS_FIRE})")
         .replace("<may_raise>", "false" if claimed else "m.token < excluded.token")
     )
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from zkfence_receivers import PostgresReceiver, ReceiverError, StoreFailed
+from zkfence_receivers import PostgresReceiver, ReceiverError, StoreFailed, UnsafeStore
 from zkfence_receivers._health import check_health
 
 from .test_moves import assert_rejects_stale_stamps, check, fill
 from .tools.bench import Bench
-from .tools.guard import fence, stamp
+from .tools.guard import fence, rejected, stamp
 
 
 def test_fence_rejects_session_that_skips_triggers(bench: Bench) -> None:
@@ -65,6 +65,19 @@ def test_unlogged_table_that_a_crash_emptied_admits_nobody(bench: Bench, table: 
         pass
 
 
+def assert_creates_no_mark(bench: Bench, store: PostgresReceiver, resource: str, token: int) -> None:
+    message = "triggers that enforce floors"
+    with pytest.raises(UnsafeStore, match=message), store.transaction(resource, stamp(token)):
+        pass
+    with pytest.raises(UnsafeStore, match=message):
+        store.claim(resource, stamp(token))
+    with rejected("ZK012", match=message):
+        fence(bench, resource, stamp(token))
+    with pytest.raises(UnsafeStore, match=message):
+        check_health(store)
+    assert store.mark(resource) is None
+
+
 @pytest.mark.parametrize(
     "change",
     [
@@ -72,19 +85,41 @@ def test_unlogged_table_that_a_crash_emptied_admits_nobody(bench: Bench, table: 
             "CREATE TABLE {}.copy (LIKE {}.marks INCLUDING ALL); INSERT INTO {}.copy SELECT * FROM {}.marks; "
             "ALTER TABLE {}.marks RENAME TO old; ALTER TABLE {}.copy RENAME TO marks"
         ),
-        "DROP TRIGGER keep_written ON {}.marks",
+        "DROP TRIGGER check_floor ON {}.marks",
+        "DROP FUNCTION {}.check_floor CASCADE",
+        "ALTER TABLE {}.marks DISABLE TRIGGER ALL",
     ],
-    ids=["rebuilt", "dropped"],
+    ids=["rebuilt", "dropped", "dropped-function", "disabled"],
 )
-def test_check_fails_until_migration_restores_triggers(bench: Bench, change: str) -> None:
+def test_no_mark_is_created_until_triggers_are_restored(bench: Bench, change: str) -> None:
     store = bench.open()
     fill(store)
+    for token in range(9, 19):  # enough for the server to cache its plans
+        fence(bench, f"routine-{token}", stamp(token))
+        with store.transaction(f"block-{token}", stamp(token)):
+            pass
     bench.sql(change)
-    with pytest.raises(StoreFailed, match="triggers that enforce floors"):
-        check_health(store)
+    assert_creates_no_mark(bench, store, "retired", 3)
+    with store.transaction("kept", stamp(10)):
+        pass
     store.migrate()
+    bench.sql("ALTER TABLE {}.marks ENABLE TRIGGER ALL")
     check_health(store)
     assert_rejects_stale_stamps(store)
+
+
+def test_no_mark_is_created_without_trigger_that_protects_readers(bench: Bench) -> None:
+    bench.sql("DROP TRIGGER keep_written ON {}.marks")
+    assert_creates_no_mark(bench, bench.open(), "new", 7)
+
+
+@pytest.mark.parametrize("dropped", ["{}.marks", "{}.marks, {}.floors"])
+def test_marks_table_that_was_recreated_empty_admits_nobody(bench: Bench, dropped: str) -> None:
+    store = bench.open()
+    store.claim("kept", stamp(9))
+    bench.sql("CREATE TABLE {}.copy (LIKE {}.marks INCLUDING ALL)")
+    bench.sql(f"DROP TABLE {dropped}; ALTER TABLE {{}}.copy RENAME TO marks")
+    assert_creates_no_mark(bench, store, "kept", 8)
 
 
 @pytest.mark.slow

@@ -8,6 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy.orm import Session
 
 from tests.compat.tools.baselines import environment_for, sources_of
 from tests.tools.waiting import eventually
@@ -68,3 +70,18 @@ def test_workers_continue_while_migration_waits_for_long_block(bench: Bench, mig
     store._raise_floor(LOCK, Token(5), all_upgraded=False)
     with pytest.raises(StaleToken):
         store.claim("new", stamp(3))
+
+
+@pytest.mark.slow
+def test_session_with_snapshot_from_before_migration_creates_mark(bench: Bench, tmp_path: Path) -> None:
+    install(bench, "0.2.0", tmp_path)
+    store = bench.open()
+    engine = create_engine(
+        "postgresql+psycopg://", creator=bench.server.connect, isolation_level="REPEATABLE READ", poolclass=NullPool
+    )
+    with Session(engine) as session:
+        session.execute(text("SELECT 1"))
+        store.migrate()
+        with store.transaction("new", stamp(7), session):
+            pass
+    assert store.mark("new").token == 7
