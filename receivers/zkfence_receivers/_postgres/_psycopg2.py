@@ -58,7 +58,7 @@ class Psycopg2:
             for caster in (_RAW, BINARY):
                 extensions.register_type(caster, cursor)
             cursor.execute(query_of(statement, _literal))
-            rows = cursor.fetchall() if cursor.description else []
+            rows = [] if cursor.description is None else cursor.fetchall()  # rows can have no columns
             return Result(
                 [[None if each is None else bytes(each) for each in row] for row in rows], cursor.statusmessage
             )
