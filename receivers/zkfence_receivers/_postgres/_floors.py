@@ -13,13 +13,17 @@ from ..words import Token
 
 _STALE: Final = REJECTIONS["stale-token"]
 
-# A rebuilt marks table has no triggers, and may have lost rows too, so no mark may be created without them.
-TRIGGERS_FIRE: Final = """(SELECT count(*) = 2 FROM pg_trigger WHERE tgrelid = to_regclass({marks_literal})
-            AND tgname IN ('check_floor', 'keep_written') AND tgenabled IN ('O', 'A'))"""
+# A rebuilt marks table has no triggers, and may have lost rows too, so no mark may be created without them. An
+# old snapshot still sees a trigger that was dropped or disabled, but the row's xmax is then a committed transaction.
+_RECENT_XID: Final = "pg_snapshot_xmax(pg_current_snapshot())::text::bigint"  # for extending xmax to 64 bits
+TRIGGERS_FIRE: Final = f"""(SELECT count(*) = 2 FROM pg_trigger WHERE tgrelid = to_regclass({{marks_literal}})
+            AND tgname IN ('check_floor', 'keep_written') AND tgenabled IN ('O', 'A')
+            AND CASE WHEN xmax = 0 THEN true ELSE 'committed' IS DISTINCT FROM pg_xact_status(({_RECENT_XID}
+                + (xmax::text::bigint - {_RECENT_XID})::bit(32)::integer)::text::xid8) END)"""  # noqa: S608
 NO_TRIGGERS: Final = (
     "the triggers that enforce floors (check_floor and keep_written) are missing or disabled. If the marks table was "
-    "restored or rebuilt, verify its rows. Call migrate(), or run the SQL from `zkfence receiver postgres migration`, "
-    "and enable the triggers"
+    "restored or rebuilt, stop the workers and verify its rows. Call migrate(), or run the SQL from `zkfence receiver "
+    "postgres migration`. Enable disabled triggers with ALTER TABLE ... ENABLE TRIGGER USER"
 )
 
 MIGRATION: Final = f"""\

@@ -11,14 +11,12 @@ from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import Mark, Token
 from ._errors import translate
 from ._protocol import PostgresProtocol
-from ._retirement import check_hazards
 from ._settings import KEEP_DURABLE
 from ._steps import Send, Statement, Steps
 
 
 def trial_commit(protocol: PostgresProtocol) -> Steps[None]:
     """Commit a transaction that leaves no row. It writes WAL, so it waits for the disk and synchronous standbys."""
-    yield from check_hazards(protocol)
     insert = protocol.tables.reserve(f"{RESOURCE}-{os.urandom(8).hex()}", Mark(Token(2**63 - 1), None, LOCK, ""))
     durable, save, undo = (each.encode() for each in (f"SELECT {KEEP_DURABLE}", "SAVEPOINT s", "ROLLBACK TO s"))
     try:

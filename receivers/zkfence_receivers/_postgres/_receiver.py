@@ -240,6 +240,7 @@ class PostgresReceiver(Receiver):
         return (name or b"").decode()
 
     def _check_health(self) -> None:
+        self._run(_retirement.check_hazards(self._protocol))
         trial_block(self, partial(self._block, isolation="READ COMMITTED"))
         self._run(_health.trial_commit(self._protocol))
         self._run(self._protocol.check_routing())

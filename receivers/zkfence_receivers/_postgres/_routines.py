@@ -98,6 +98,7 @@ END $$;
 CREATE OR REPLACE FUNCTION {{schema}}.fence(
     resource text, stamp text, idle_timeout interval DEFAULT '10 s', durability text DEFAULT 'verify'
 ) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
 DECLARE
     name text COLLATE "C" := {{schema}}.encode_name(resource);
     fields jsonb;
@@ -152,7 +153,8 @@ BEGIN
     SELECT * INTO mark FROM {{marks}} AS m WHERE m.resource = name FOR UPDATE;
     IF NOT FOUND THEN
         INSERT INTO {{marks}} (resource, v, token, lock, holder, op, digest, reply)
-            VALUES (name, 1, its_token, its_lock, its_holder, 0, '', '') ON CONFLICT DO NOTHING;
+            VALUES (name, 1, its_token, its_lock, its_holder, 0, '', '')
+            ON CONFLICT (resource) DO NOTHING;  -- fails if the primary key is missing
         IF FOUND AND EXISTS (SELECT FROM {{data}} AS d WHERE d.resource = name) THEN
             ignored := {{schema}}.reject('unfenced', resource, 'The data is in the receiver''s own table.');
         ELSIF NOT {TRIGGERS_FIRE} THEN

@@ -26,6 +26,12 @@ HAZARDS: Final = """
         'happened, restore a backup. Otherwise run ALTER TABLE ', c.oid::regclass, ' SET LOGGED') AS hazard
     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
     WHERE nspname = {name} AND relname IN ('marks', 'data', 'floors') AND relpersistence = 'u'
+    UNION ALL SELECT concat('the table ', c.oid::regclass, ' has no primary key, so it was rebuilt or only partly ',
+        'restored. Restore a backup. If it is complete, run ALTER TABLE ', c.oid::regclass, ' ADD PRIMARY KEY (',
+        CASE relname WHEN 'floors' THEN 'prefix' ELSE 'resource' END, ')')
+    FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+    WHERE nspname = {name} AND relname IN ('marks', 'data', 'floors') AND relkind IN ('r', 'p')
+        AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique)
     UNION ALL SELECT concat('the schema ', {name}, ' was renamed to ', nspname, '. Rename it back, because an empty ',
         'one would accept stale holders. To keep the new name, pass it as the schema everywhere, and migrate there')
     FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
@@ -38,6 +44,7 @@ DO $migration$ DECLARE
     store text := quote_ident({name}) || '.';
     lost text;
     witness text;
+    replaced boolean := false;
     usual_timeout text := current_setting('lock_timeout');
 BEGIN
 PERFORM pg_advisory_xact_lock(7305450180911529061);  -- serializes concurrent migrations
@@ -51,8 +58,15 @@ END LOOP;
 IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN CREATE SCHEMA {schema}; END IF;
 
 -- A function that has outlived its table shows that the table was dropped. An empty one would accept stale holders.
+-- If someone has already created one, it lacks the trigger.
+IF EXISTS (SELECT FROM pg_class AS c, pg_proc AS p
+        WHERE c.oid = to_regclass(store || 'marks') AND p.oid = to_regproc(store || 'check_floor')
+        AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgfoid = p.oid)) THEN
+    replaced := NOT EXISTS (SELECT FROM {marks});
+END IF;
 FOR lost, witness IN VALUES ('marks', 'write_next'), ('data', 'write_next'), ('floors', 'check_floor') LOOP
-    IF to_regclass(store || lost) IS NULL AND to_regproc(store || witness) IS NOT NULL THEN
+    IF (to_regclass(store || lost) IS NULL OR lost = 'marks' AND replaced)
+            AND to_regproc(store || witness) IS NOT NULL THEN
         RAISE undefined_table USING MESSAGE = concat('zkfence: the table ', store, lost, ' was dropped. Restore it ',
             'from a backup. To accept the loss instead, stop all workers, discard saved stamps, and run DROP FUNCTION ',
             store, witness, ' CASCADE');
@@ -214,6 +228,8 @@ class Tables:
         return int.from_bytes(hashlib.sha256(name).digest()[:8], signed=True)
 
     def migration(self) -> str:
+        if "$$" in self.schema or "$migration$" in self.schema:
+            raise ValueError(f"the schema name {self.schema!r} contains a dollar quote of our SQL. Choose another name")
         routines = (_floors.MIGRATION + ROUTINES).format_map(self._names)
         return _MIGRATION.format(routines=routines, hazards=HAZARDS.format_map(self._names), **self._names)
 

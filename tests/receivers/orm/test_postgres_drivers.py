@@ -26,6 +26,7 @@ from zkfence_receivers import (
     StoreFailed,
     Token,
     TransactionEnded,
+    UnsafeStore,
     UnverifiedStore,
     aio,
 )
@@ -91,6 +92,19 @@ def test_block_has_the_engines_isolation_level_and_leaves_the_session_transactio
     orm.add(4)
     orm.end("commit")
     assert set(db.things) == {1, 2, 4}
+
+
+@on(Asyncpg, Psycopg2, marks=())
+def test_session_that_has_read_creates_mark_only_while_floor_triggers_fire(db, open_orm):
+    orm = open_orm(engine_options={"isolation_level": "REPEATABLE READ"})
+    orm.run("SELECT 1")
+    with orm.job({"r": Grant(7)}):
+        orm.add(2)
+    orm.run("SELECT 1")
+    db.sql(f'ALTER TABLE "{db.schema}".marks DISABLE TRIGGER ALL')
+    with pytest.raises(UnsafeStore, match="triggers that enforce floors"), orm.job({"new": Grant(7)}):
+        pytest.fail("the block must not run")
+    assert (set(db.things), db.store.mark("new")) == ({1, 2}, None)
 
 
 @on(Asyncpg, Asyncio)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 import psycopg
 import pytest
 
-from zkfence_receivers import PostgresReceiver, ReceiverError, StoreFailed, UnsafeStore
+from zkfence_receivers import PostgresReceiver, ReceiverError, StaleToken, StoreFailed, UnsafeStore
 from zkfence_receivers._health import check_health
 
 from .test_moves import assert_rejects_stale_stamps, check, fill
@@ -108,6 +110,27 @@ def test_no_mark_is_created_until_triggers_are_restored(bench: Bench, change: st
     assert_rejects_stale_stamps(store)
 
 
+@pytest.mark.parametrize("change", ["DROP TRIGGER check_floor ON {}.marks", "ALTER TABLE {}.marks DISABLE TRIGGER ALL"])
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+def test_old_snapshot_does_not_hide_loss_of_triggers(bench: Bench, change: str, level: str) -> None:
+    fill(bench.open())
+    with bench.server.connect() as connection:
+        connection.execute(f"SET TRANSACTION ISOLATION LEVEL {level}; SELECT 1")
+        bench.sql(change)
+        with rejected("ZK012", match="triggers that enforce floors"):
+            fence(bench, "retired", stamp(3), connection)
+
+
+def test_change_of_triggers_that_was_rolled_back_has_no_effect(bench: Bench) -> None:
+    store = bench.open()
+    with bench.connection.transaction(force_rollback=True):
+        bench.sql("ALTER TABLE {}.marks DISABLE TRIGGER ALL")
+    fill(store)
+    fence(bench, "new", stamp(7))
+    check_health(store)
+    assert_rejects_stale_stamps(store)
+
+
 def test_no_mark_is_created_without_trigger_that_protects_readers(bench: Bench) -> None:
     bench.sql("DROP TRIGGER keep_written ON {}.marks")
     assert_creates_no_mark(bench, bench.open(), "new", 7)
@@ -120,6 +143,54 @@ def test_marks_table_that_was_recreated_empty_admits_nobody(bench: Bench, droppe
     bench.sql("CREATE TABLE {}.copy (LIKE {}.marks INCLUDING ALL)")
     bench.sql(f"DROP TABLE {dropped}; ALTER TABLE {{}}.copy RENAME TO marks")
     assert_creates_no_mark(bench, store, "kept", 8)
+    with pytest.raises(StoreFailed, match="marks was dropped"):
+        store.migrate()
+    assert_creates_no_mark(bench, store, "kept", 8)
+
+
+def test_operator_can_accept_loss_of_marks(bench: Bench) -> None:
+    store = bench.open()
+    fill(store)
+    bench.sql("CREATE TABLE {}.copy (LIKE {}.marks INCLUDING ALL); DROP TABLE {}.marks")
+    bench.sql("ALTER TABLE {}.copy RENAME TO marks")
+    with pytest.raises(StoreFailed, match="DROP FUNCTION") as raised:
+        store.migrate()
+    bench.connection.execute(re.search("DROP FUNCTION .* CASCADE", str(raised.value))[0])
+    store.migrate()
+    check_health(store)
+    with pytest.raises(StaleToken):
+        store.claim("retired", stamp(3))
+
+
+@pytest.mark.parametrize(("table", "key"), [("marks", "resource"), ("data", "resource"), ("floors", "prefix")])
+def test_table_without_primary_key_is_rejected(bench: Bench, table: str, key: str) -> None:
+    store = bench.open()
+    fill(store)
+    bench.sql(f"ALTER TABLE {{}}.{table} DROP CONSTRAINT {table}_pkey")
+    for operation in store.migrate, lambda: check_health(store), lambda: store._check_retirement(all_upgraded=False):
+        with pytest.raises(ReceiverError, match=rf"has no primary key.*{table} ADD PRIMARY KEY \({key}\)"):
+            operation()
+    bench.sql(f"ALTER TABLE {{}}.{table} ADD PRIMARY KEY ({key})")
+    store.migrate()
+    check_health(store)
+    assert_rejects_stale_stamps(store)
+
+
+def test_no_mark_is_created_without_primary_key(bench: Bench) -> None:
+    """Two holders could each create a mark of their own, and neither would wait for the other."""
+    store = bench.open()
+    bench.sql("ALTER TABLE {}.marks DROP CONSTRAINT marks_pkey")
+    with rejected("42P10"):
+        fence(bench, "new", stamp(7))
+    with pytest.raises(StoreFailed), store.transaction("new", stamp(7)):
+        pass
+    assert store.mark("new") is None
+
+
+@pytest.mark.parametrize("schema", ["a$$b", "a$migration$b"])
+def test_schema_name_that_would_end_a_function_body_is_rejected(schema: str) -> None:
+    with pytest.raises(ValueError, match="Choose another"):
+        PostgresReceiver.migration(schema=schema)
 
 
 @pytest.mark.slow
