@@ -21,6 +21,7 @@ _LOCK_TIMEOUTS: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # lock and statement ti
 # The server killed the session, or the client lost the connection (2xxx). mysqlclient may still report it as open.
 _DISCONNECTED: Final = (1053, 1927, 3169, 4031, 2006, 2013, 2055)
 _READ_ONLY: Final = (1290, 1836, READ_ONLY_TRANSACTION)
+_NO_KEY: Final = 1176
 _NO_TABLES: Final = (1046, 1049, 1054, 1146)
 _ACCESS_DENIED: Final = (1044, 1045, 1142, 1143, 1227, 1370, 1449, 1698)
 DEFINER: Final = "The definer of the triggers and routines must exist and keep its privileges; see zkfence docs mysql"
@@ -86,6 +87,12 @@ def translate(resource: str, error: pymysql.Error | ConnectionLost | Unreachable
         )
     if code in _READ_ONLY:
         return read_only(resource, text)
+    if code == _NO_KEY:
+        return UnsafeStore(
+            resource,
+            f"{resource!r}: nothing was changed, because zkfence_resources was rebuilt without its primary key. "
+            "Restore a backup. If the table is complete, run ALTER TABLE zkfence_resources ADD PRIMARY KEY (resource)",
+        )
     if code in _NO_TABLES:
         return StoreFailed(
             resource,

@@ -50,7 +50,7 @@ def _extract(document: str, prefix: str, *keys: str) -> str:
 # The variables s_* and m_* are the fields of the stamp and of the mark, as JSON text.
 _FENCE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_fence(resource {_TEXT}, stamp {_TEXT})
-MODIFIES SQL DATA SQL SECURITY DEFINER COMMENT 'zkfence_v2'
+MODIFIES SQL DATA SQL SECURITY DEFINER COMMENT 'zkfence_v3'
 BEGIN
     DECLARE name LONGBLOB DEFAULT resource;
     DECLARE earlier LONGBLOB DEFAULT @zkfence_fenced;
@@ -96,7 +96,7 @@ BEGIN
     -- Insert first, because searching for a missing row would lock the gap around it.
     INSERT INTO zkfence_resources (zkfence_resources.resource) VALUES (name) ON DUPLICATE KEY UPDATE changes = changes;
     SELECT r.mark, r.changes, r.mark IS NULL AND r.data IS NOT NULL INTO found, version, has_data
-    FROM zkfence_resources r WHERE r.resource = name FOR UPDATE;
+    FROM zkfence_resources r USE INDEX (PRIMARY) WHERE r.resource = name FOR UPDATE;  -- fails without the key
 
     -- A receiver's block holds this lock even after it has ended its own transaction. Galera has no named locks.
     SET named_lock = SHA2(CONCAT('zkfence `',

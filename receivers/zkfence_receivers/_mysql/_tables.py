@@ -30,10 +30,11 @@ ENSURE_ROW: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
 # Use only locking reads before the user's SQL, because a plain read would take the snapshot before all marks are
 # locked. ``flags`` packs several values into one column, because PyMySQL parses column definitions slowly. Its first
-# value is 1 if the named lock was acquired.
+# value is 1 if the named lock was acquired. The index hint fails if a rebuild has lost the primary key, without which
+# every request would insert a mark of its own.
 LOCK: Final = """
 SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS flags
-FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE"""
+FROM {0}.zkfence_resources USE INDEX (PRIMARY) WHERE resource = %s FOR UPDATE"""
 # InnoDB makes a commit visible before it is on disk, and a commit without changes does not wait for the disk. So every
 # request increments ``changes``, even if its mark is already up to date.
 PUT_MARK: Final = "UPDATE {0}.zkfence_resources SET mark = %s, changes = changes + 1 WHERE resource = %s"
@@ -55,8 +56,10 @@ changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
 mark = %s""".replace("<token>", """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)""")
 REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
 # Fails unless `TAKE_OVER` or `REPLACE_MARK` changed a row on a durable server. Also takes the named lock. Without
-# foreign key checks, the floor's insert trigger could mistake the session for one that loads a dump.
-CONFIRM: Final = "SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE)"
+# foreign key checks, the floor's insert trigger could mistake the session for one that loads a dump. The subquery
+# reads nothing; it only carries the index hint of `LOCK`.
+CONFIRM: Final = """SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE),
+@zkfence_unused = (SELECT 1 FROM {0}.zkfence_resources USE INDEX (PRIMARY) WHERE FALSE)"""
 FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables
 
 _ONE_ROW: Final = "FROM (SELECT 1) AS one LEFT JOIN {0}.zkfence_resources ON resource = %s"  # NULLs if it is missing

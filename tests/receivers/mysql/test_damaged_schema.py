@@ -1,14 +1,15 @@
 """``migrate()`` and ``check`` after a failed load, an altered table, or the loss of the definer's account."""
 
+import pymysql
 import pytest
 
 from tests.cli.tools.receiver_command import run as run_command
-from zkfence_receivers import StoreFailed
+from zkfence_receivers import StaleToken, StoreFailed, UnsafeStore
 from zkfence_receivers._health import check_health
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import add
-from .tools.guard import account, client
+from .tools.guard import account, client, fence
 
 pytestmark = pytest.mark.slow
 
@@ -77,6 +78,25 @@ def test_check_rejects_versioned_marks(bench, store):
         check_health(store)
     bench.sql("ALTER TABLE zkfence_resources DROP SYSTEM VERSIONING")
     check_health(store)
+
+
+def test_marks_without_primary_key_admit_nobody(bench, store):
+    """Every request would insert a mark of its own."""
+    store.claim("r", Grant(8))
+    bench.sql("ALTER TABLE zkfence_resources DROP PRIMARY KEY")
+    with pytest.raises(UnsafeStore, match="ADD PRIMARY KEY"), bench.open().transaction("r", Grant(7)):
+        pass
+    for operation in lambda: store.claim("new", Grant(7)), lambda: check_health(store):
+        with pytest.raises(UnsafeStore, match="ADD PRIMARY KEY"):
+            operation()
+    bench.sql("START TRANSACTION")
+    with pytest.raises(pymysql.Error, match="PRIMARY"):
+        fence(bench.connection, "new", 7)
+    bench.sql("ROLLBACK")
+    bench.sql("ALTER TABLE zkfence_resources ADD PRIMARY KEY (resource)")
+    check_health(store)
+    with pytest.raises(StaleToken), store.transaction("r", Grant(7)):
+        pass
 
 
 @pytest.mark.parametrize("loss", ["DROP USER", "REVOKE ALL PRIVILEGES, GRANT OPTION FROM"])
