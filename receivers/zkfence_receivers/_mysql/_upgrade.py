@@ -43,6 +43,10 @@ _UNSUITABLE: Final = """
 SELECT table_name, IF(engine = 'InnoDB', 'DROP SYSTEM VERSIONING', 'ENGINE = InnoDB') FROM information_schema.tables
 WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|bypass_words)$' AND table_schema =
     DATABASE() AND (engine <> 'InnoDB' OR table_type = 'SYSTEM VERSIONED' AND table_name = 'zkfence_resources')"""
+# Trigger names are unique in a database, so `install` would take these for the triggers of the marks.
+_MISPLACED: Final = """
+SELECT HEX(event_object_table) FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+    AND trigger_name REGEXP '^zkfence_floor_(insert|update|delete)$' AND event_object_table <> 'zkfence_resources'"""
 _FIRE_TRIGGERS: Final = _tables.ENSURE_ROW.replace("(%s)", ", ".join(["(CONCAT('zkfence-', CONNECTION_ID()))"] * 2))
 
 
@@ -66,6 +70,13 @@ def check_tables(session: MySQLSession) -> None:
                 "stale holders, so restore a complete backup. To accept the loss, stop all workers, discard their "
                 "queued tasks, and run the SQL from MySQLReceiver.migration(routines=True)",
             )
+    for [name] in session.run(_MISPLACED).fetchall():
+        raise StoreFailed(
+            "",
+            f"the triggers that enforce floors are still on the table {bytes.fromhex(text_of(name)).decode()}. Rename "
+            "it back to zkfence_resources. Or verify that its replacement is complete, drop the old table, and run "
+            "migrate(routines=True)",
+        )
 
 
 def check_storage(session: MySQLSession) -> None:

@@ -99,6 +99,17 @@ def test_marks_without_primary_key_admit_nobody(bench, store):
         pass
 
 
+def test_migrate_rejects_triggers_that_stayed_on_renamed_marks(bench, store):
+    bench.sql("CREATE TABLE rebuilt LIKE zkfence_resources")
+    bench.sql("RENAME TABLE zkfence_resources TO previous, rebuilt TO zkfence_resources")
+    for operation in lambda: store.migrate(routines=True), lambda: check_health(store):
+        with pytest.raises(StoreFailed, match="still on the table previous"):
+            operation()
+    bench.sql("DROP TABLE previous")
+    store.migrate(routines=True)
+    store._check_retirement(all_upgraded=False)
+
+
 @pytest.mark.parametrize("loss", ["DROP USER", "REVOKE ALL PRIVILEGES, GRANT OPTION FROM"])
 def test_lost_definer_is_reported_until_account_is_restored(bench, loss):
     definer, everything = f"a{bench.database}@'127.0.0.1'", f"ALL ON {bench.database}.*"
