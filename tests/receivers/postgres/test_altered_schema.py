@@ -45,14 +45,17 @@ def test_migration_does_not_replace_renamed_schema(bench: Bench, keep_name: bool
 
 
 @pytest.mark.parametrize("table", ["marks", "data", "floors"])
-def test_unlogged_table_is_rejected(bench: Bench, table: str) -> None:
+@pytest.mark.parametrize(
+    ("change", "problem"), [("SET UNLOGGED", "is unlogged"), ("DROP CONSTRAINT {}_pkey", "has no primary key")]
+)
+def test_unsafe_table_is_rejected_with_its_repair(bench: Bench, table: str, change: str, problem: str) -> None:
     store = bench.open()
     fill(store)
-    bench.sql(f"ALTER TABLE {{}}.{table} SET UNLOGGED")
+    bench.sql(f"ALTER TABLE {{}}.{table} {change.format(table)}")
     for operation in store.migrate, lambda: check_health(store), lambda: store._check_retirement(all_upgraded=False):
-        with pytest.raises(ReceiverError, match=r"unlogged.* SET LOGGED"):
+        with pytest.raises(ReceiverError, match=f"{table} {problem}") as raised:
             operation()
-    bench.sql(f"ALTER TABLE {{}}.{table} SET LOGGED")
+    bench.connection.execute(re.search("ALTER TABLE .*", str(raised.value))[0])
     store.migrate()
     check_health(store)
     assert_rejects_stale_stamps(store)
@@ -160,20 +163,6 @@ def test_operator_can_accept_loss_of_marks(bench: Bench) -> None:
     check_health(store)
     with pytest.raises(StaleToken):
         store.claim("retired", stamp(3))
-
-
-@pytest.mark.parametrize(("table", "key"), [("marks", "resource"), ("data", "resource"), ("floors", "prefix")])
-def test_table_without_primary_key_is_rejected(bench: Bench, table: str, key: str) -> None:
-    store = bench.open()
-    fill(store)
-    bench.sql(f"ALTER TABLE {{}}.{table} DROP CONSTRAINT {table}_pkey")
-    for operation in store.migrate, lambda: check_health(store), lambda: store._check_retirement(all_upgraded=False):
-        with pytest.raises(ReceiverError, match=rf"has no primary key.*{table} ADD PRIMARY KEY \({key}\)"):
-            operation()
-    bench.sql(f"ALTER TABLE {{}}.{table} ADD PRIMARY KEY ({key})")
-    store.migrate()
-    check_health(store)
-    assert_rejects_stale_stamps(store)
 
 
 def test_no_mark_is_created_without_primary_key(bench: Bench) -> None:
