@@ -102,3 +102,13 @@ def test_temporary_locks_protected_table_and_retirement(run: Run, dsn: str) -> N
 @pytest.mark.usefixtures("configured")
 def test_script_that_fences_psql_still_works(run: Run, dsn: str) -> None:
     assert run("sh", "close.sh", dsn).endswith("rejected\nclosed\norder-7\n")
+
+
+@pytest.mark.usefixtures("configured")
+def test_orm_drivers_and_retryable_error(run: Run, dsn: str) -> None:
+    assert run(sys.executable, "wallets.py", dsn) == "StaleToken\n200 True\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_redis_scripts_and_pipelines(run: Run, zkfence_redis: LocalRedis) -> None:
+    assert run(sys.executable, "stock.py", zkfence_redis.url) == "[1] [1] 17\nStaleToken north b'10'\n"

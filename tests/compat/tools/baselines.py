@@ -14,7 +14,13 @@ import pytest
 
 COMPAT: Final = Path(__file__).parents[1]
 TOP: Final = COMPAT.parents[1]
-RELEASES: Final = {"0.1.0": "b72b9cb", "071ce48": "071ce48", "0.2.0": "2f97153", "0.3.0": "ea9a44b8"}  # oldest first
+RELEASES: Final = {  # oldest first
+    "0.1.0": "b72b9cb",
+    "071ce48": "071ce48",
+    "0.2.0": "2f97153",
+    "0.3.0": "ea9a44b8",
+    "0.4.0": "a64c62f5",
+}
 
 
 def since(release: str) -> list[str]:
