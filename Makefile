@@ -130,8 +130,7 @@ power-loss: full-setup ## Simulate power loss for files, SQLite and Redis on loo
 bench-jobs: full-setup ## Compare whole fenced jobs with unfenced ones under kazoo's lock (10 minutes)
 	@$(BIN)/python -m benchmarks.jobs $(ARGS)
 
-bench-locks: ## Compare lock performance with kazoo and Curator; writes to build/bench-locks (8 minutes)
-	@scripts/setup.sh bench
+bench-locks: full-setup ## Compare lock performance with kazoo and Curator; writes to build/bench-locks (8 minutes)
 	@$(BIN)/python -m benchmarks.locks $(ARGS)
 
 bench-receivers: full-setup ## Compare fenced and unfenced writes at equal durability (13 minutes)

@@ -4,9 +4,9 @@
 #
 #     setup.sh         the demo: ZooKeeper, Redis, and zkfence with its extras
 #     setup.sh test    `make test`: PostgreSQL, MariaDB, etcd, curl and the dependency group `test`
-#     setup.sh all     all other tests and the docs: PgBouncer, Galera, Prometheus, a C compiler, nftables, openssl, the
-#                      remaining groups, and SeaweedFS and Compose from conda-forge
-#     setup.sh bench   the lock benchmark: a Java compiler and Curator
+#     setup.sh all     all other tests and the docs: PgBouncer, Galera, Prometheus, a C compiler, nftables, openssl,
+#                      nginx, rsync, rclone, a Java compiler, Curator, Node with ioredis, the remaining groups, and
+#                      SeaweedFS and Compose from conda-forge
 #
 # PYTHON selects the interpreter. .venv is recreated if it uses a different one.
 set -eu
@@ -46,7 +46,7 @@ have() {
 # needs LEVEL: whether the requested level includes LEVEL.
 needs() {
     case $1:$level in
-        test:test | test:all | test:bench | all:all | all:bench | bench:bench) ;;
+        test:test | test:all | all:all) ;;
         *) return 1 ;;
     esac
 }
@@ -151,6 +151,10 @@ have_nft() {
     have nft || [ -x /usr/sbin/nft ]
 }
 
+have_nginx() {
+    have nginx || [ -x /usr/sbin/nginx ]
+}
+
 have_javac() {
     have "${JAVA_HOME:-}/bin/javac" || have javac
 }
@@ -181,9 +185,10 @@ missing_packages() {
     fi
     if needs all; then
         have_pgbouncer || printf 'pgbouncer '
-        if have apt-get; then # other systems package Galera differently, or not at all
+        if have apt-get; then # other systems package Galera and Curator differently, or not at all
             have_galera || printf 'galera-4 '
             have wsrep_sst_mysqldump || printf 'mariadb-server ' # a node joins a cluster through this script
+            have_curator || printf 'libcurator-recipes-java '
         fi
         have_mysql_headers || printf 'libmariadb-dev pkg-config '
         missing_python_headers
@@ -191,10 +196,12 @@ missing_packages() {
         have_nft || printf 'nftables '
         have openssl || printf 'openssl '
         have prometheus || printf 'prometheus '
-    fi
-    if needs bench; then
+        have_nginx || printf 'nginx '
+        have rsync || printf 'rsync '
+        have rclone || printf 'rclone '
         have_javac || printf 'default-jdk-headless '
-        have_curator || printf 'libcurator-recipes-java '
+        have node || printf 'nodejs '
+        have npm || printf 'npm '
     fi
 }
 
@@ -203,7 +210,8 @@ request_manual_install() {
     info '  Python 3.11 to 3.14 with the venv module, Java 11 or later, redis-server 6.2 or later, and' \
         'Apache ZooKeeper 3.6 or later, with ZOOKEEPER_HOME set to its directory. The tests also need' \
         'PostgreSQL 13 or later (set ZKFENCE_POSTGRES_BIN to its bin directory), etcd 3.4 or later and MariaDB.' \
-        'make test-all also needs PgBouncer, Prometheus, the MariaDB client headers, pkg-config and the Python C headers'
+        'make test-all also needs PgBouncer, Prometheus, nginx, rsync, rclone, a Java compiler, Node with npm,' \
+        'the MariaDB client headers, pkg-config and the Python C headers'
     die "missing (Debian package names): $*"
 }
 
@@ -229,6 +237,7 @@ install_packages() {
 #   made-from/pyproject.toml    the editable install of zkfence: version, entry points, extras
 #   made-from/test, all         empty markers for the packages of these levels
 #   made-from/conda             the installed $conda_packages
+#   made-from/package-lock.json the installed Node packages
 
 venv_identity() {
     "$venv/bin/python" -c 'import sys; print(sys.prefix, *sys.version_info[:2])'
@@ -257,9 +266,14 @@ lacks_conda_packages() {
     needs all && [ "$(cat "$venv/made-from/conda" 2>/dev/null)" != "$conda_packages" ]
 }
 
-# pins only|except: print mysqlclient's entry in build/pins.txt, or all other entries, with their hashes.
+lacks_node_packages() {
+    needs all && ! cmp -s scripts/node/package-lock.json "$venv/made-from/package-lock.json"
+}
+
+# pins sources|wheels: print the entries in build/pins.txt that must be compiled, or all others, with their hashes.
 pins() {
-    awk -F == -v mode="$1" '/^[a-z0-9]/ { wanted = ($1 == "mysqlclient") == (mode == "only") } wanted' build/pins.txt
+    awk -F == -v kind="$1" '/^[a-z0-9]/ { wanted = ($1 ~ /^(mysqlclient|uwsgi)$/) == (kind == "sources") } wanted' \
+        build/pins.txt
 }
 
 pip() {
@@ -272,7 +286,7 @@ install_wheels() {
     description=$1
     shift
     "$venv/bin/python" scripts/pins.py "$@" >build/pins.txt
-    pins except >build/wheels.txt
+    pins wheels >build/wheels.txt
     quietly "downloading the Python packages for $description" \
         pip download --no-deps --only-binary :all: --require-hashes -r build/wheels.txt -d "$venv/wheelhouse"
     quietly 'installing them' \
@@ -298,10 +312,11 @@ install_test_packages() {
 
 install_all_packages() {
     install_wheels 'make test-all' test-all docs
-    # mysqlclient has no Linux wheels. Without build isolation, the pinned setuptools builds it.
-    pins only >build/mysqlclient.txt
-    quietly 'compiling mysqlclient' \
-        pip install --no-deps --no-build-isolation --no-cache-dir --require-hashes -r build/mysqlclient.txt
+    # mysqlclient and uwsgi have no Linux wheels. Without build isolation, the pinned setuptools builds them. pip's
+    # cache could hold a uwsgi that embeds another Python.
+    pins sources >build/sources.txt
+    quietly 'compiling mysqlclient and uwsgi' \
+        pip install --no-deps --no-build-isolation --no-cache-dir --require-hashes -r build/sources.txt
     : >"$venv/made-from/all"
 }
 
@@ -318,6 +333,13 @@ install_conda_packages() {
         micromamba create --quiet --yes --prefix "$venv/conda" --override-channels --channel conda-forge $conda_packages
     ln -sf ../conda/bin/weed ../conda/bin/docker-compose "$venv/bin/"
     echo "$conda_packages" >"$venv/made-from/conda"
+}
+
+install_node_packages() {
+    rm -rf "$venv/node" "$venv/made-from/package-lock.json"
+    cp -R scripts/node "$venv/node"
+    quietly 'installing ioredis' npm ci --prefix "$venv/node" --ignore-scripts --no-audit --no-fund --no-update-notifier
+    cp scripts/node/package-lock.json "$venv/made-from/"
 }
 
 install_project() {
@@ -337,7 +359,7 @@ if [ -n "${PYTHON:-}" ] && ! find_python >/dev/null; then
 fi
 missing=$(missing_packages)
 if [ -z "$missing" ] && is_venv_current && is_project_installed &&
-    ! lacks test && ! lacks all && ! lacks_conda_packages; then
+    ! lacks test && ! lacks all && ! lacks_conda_packages && ! lacks_node_packages; then
     exit 0
 fi
 
@@ -365,4 +387,5 @@ is_project_installed || install_project
 ! lacks test || install_test_packages
 ! lacks all || install_all_packages
 ! lacks_conda_packages || install_conda_packages
+! lacks_node_packages || install_node_packages
 info 'done'

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
@@ -36,6 +37,17 @@ def test_constraints_have_no_urls_or_options() -> None:
     assert not [line for line in LINES if line.startswith(("-", "/"))]
 
 
+def test_node_packages_are_pinned_with_hashes_and_name_no_registry() -> None:
+    project, lock = (
+        json.loads((ROOT / f"scripts/node/{name}.json").read_bytes()) for name in ("package", "package-lock")
+    )
+    packages = lock["packages"]
+
+    assert packages.pop("")["dependencies"] == project["dependencies"]
+    assert packages
+    assert [name for name, package in packages.items() if "resolved" in package or "integrity" not in package] == []
+
+
 def test_constraints_satisfy_project_requirements() -> None:
     pinned = [Requirement(line.partition("--hash")[0]) for line in LINES]
 
@@ -59,7 +71,7 @@ def test_group_installs_its_indirect_dependencies_and_no_other_group() -> None:
     installed = _installed_for("test")
 
     assert {"kazoo", "redis", "django", "asgiref"} <= installed
-    assert not {"hatchling", "dask", "pandas", "mysqlclient", "sphinx"} & installed
+    assert not {"hatchling", "dask", "pandas", "mysqlclient", "sphinx", "uwsgi"} & installed
 
 
 def test_kazoo_2_10_is_excluded() -> None:

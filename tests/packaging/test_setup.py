@@ -37,9 +37,9 @@ def _program(path: Path, line: str) -> None:
     path.chmod(0o755)
 
 
-def _set_up(machine: Path, **environment: str) -> subprocess.CompletedProcess[str]:
+def _set_up(machine: Path, *level: str, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        ["/bin/sh", machine / "scripts" / "setup.sh"],
+        ["/bin/sh", machine / "scripts" / "setup.sh", *level],
         env={"PATH": str(machine / "bin"), "ZOOKEEPER_HOME": "/opt/zookeeper", **environment},
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -57,6 +57,16 @@ def test_prints_apt_command_without_root(machine: Path) -> None:
     (command,) = [line for line in ran.stderr.splitlines() if "apt-get" in line]
     wanted = {"python3", "default-jre-headless", "redis-server"}
     assert wanted <= set(command.split())
+
+
+@pytest.mark.parametrize("level", ["demo", "test", "all"])
+def test_only_the_last_level_installs_tools_of_the_second_tier(machine: Path, level: str) -> None:
+    _program(machine / "bin" / "apt-get", "exit 1")
+
+    (command,) = [line for line in _set_up(machine, level).stderr.splitlines() if "apt-get" in line]
+
+    tools = {"rsync", "rclone", "default-jdk-headless", "nodejs", "npm"}
+    assert tools & set(command.split()) == (tools if level == "all" else set())
 
 
 def test_installed_services_are_disabled_without_systemd(machine: Path) -> None:
@@ -79,6 +89,7 @@ def test_installed_services_are_disabled_without_systemd(machine: Path) -> None:
             "default-jre-headless",
             "redis-server",
             "etcd-server",
+            "nginx",
         ],
         env={"PATH": str(tools), "ZKFENCE_TEST_ROOT": str(machine)},
         check=True,
@@ -90,6 +101,8 @@ def test_installed_services_are_disabled_without_systemd(machine: Path) -> None:
         "redis-server disable",
         "disable etcd.service",
         "etcd disable",
+        "disable nginx.service",
+        "nginx disable",
     ]
     assert [path for folder in ("usr", "etc") for path in (machine / folder).rglob("*") if path.is_file()] == []
 
