@@ -63,8 +63,9 @@ def test_prints_apt_command_without_root(machine: Path) -> None:
 def test_only_the_last_level_installs_tools_of_the_second_tier(machine: Path, level: str) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
 
-    (command,) = [line for line in _set_up(machine, level).stderr.splitlines() if "apt-get" in line]
+    ran = _set_up(machine, level, JAVA_HOME=str(machine))
 
+    (command,) = [line for line in ran.stderr.splitlines() if "apt-get" in line]
     tools = {"rsync", "rclone", "default-jdk-headless", "nodejs", "npm"}
     assert tools & set(command.split()) == (tools if level == "all" else set())
 
