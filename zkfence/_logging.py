@@ -10,7 +10,6 @@ from __future__ import annotations
 import atexit
 import logging
 import math
-import os
 import threading
 import time
 from collections import deque
@@ -18,6 +17,8 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from copy import copy
 from typing import Any, Final, TypeVar, cast
+
+from zkfence_receivers._shared._fork import after_fork, notice_fork
 
 L = TypeVar("L")
 
@@ -83,6 +84,7 @@ class _Backlog:
         self._dropped = 0
 
     def put(self, target: logging.Logger, record: logging.LogRecord) -> None:
+        notice_fork()
         if len(self._records) < _CAPACITY * (1 if record.levelno < logging.WARNING else 2):
             self._records.append((copy_context(), target, record))
         else:
@@ -90,6 +92,7 @@ class _Backlog:
         self._start()
 
     def flush(self, timeout: float) -> None:
+        notice_fork()
         started = time.monotonic()
         self._start()
         # If a handler is already stuck, count the timeout from when it started, so that later callers return sooner.
@@ -99,6 +102,7 @@ class _Backlog:
             time.sleep(_POLL_INTERVAL)
 
     def flush_at_exit(self) -> None:
+        notice_fork()
         self._drain()  # on this thread: since Python 3.12, no thread can be started at exit
         self.flush(_EXIT_TIMEOUT)
 
@@ -131,4 +135,4 @@ class _Backlog:
 
 _backlog: Final = _Backlog()
 atexit.register(_backlog.flush_at_exit)  # registered before the client's hook, so it runs after sessions are closed
-os.register_at_fork(after_in_child=_backlog.reset)  # discard queued records, which the parent will write
+after_fork(_backlog.reset)  # discard queued records, which the parent will write

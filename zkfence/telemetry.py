@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from zkfence_receivers._shared import _listeners
+from zkfence_receivers._shared import _fork, _listeners
 
 from . import _errors, _logging, events
 from ._session import _session
@@ -83,7 +83,8 @@ class _ForkCheck:
     def __init__(self) -> None:
         self._parent_serves = False
         self._deadline: float | None = None  # for the first collection; None if there is nothing to check
-        os.register_at_fork(before=self._before_fork, after_in_child=self._after_fork)
+        os.register_at_fork(before=self._before_fork)
+        _fork.after_fork(self._after_fork)
 
     def _before_fork(self) -> None:
         self._parent_serves = _has_thread("serve_forever")  # prometheus_client.start_http_server()
@@ -93,6 +94,7 @@ class _ForkCheck:
         self._deadline = time.monotonic() + (0.0 if self._parent_serves else _SCRAPE_TIMEOUT)
 
     def on_collect(self) -> None:
+        _fork.notice_fork()
         self._deadline = None
 
     def on_event(self) -> None:
@@ -121,7 +123,7 @@ class _Metrics:
         self._group = group
         self._stopped = False
         self._open: dict[str, events.LockEvent] = {}  # the last event of each waiter and holder
-        os.register_at_fork(after_in_child=self._open.clear)  # a forked child holds no locks
+        _fork.after_fork(self._open.clear)  # a forked child holds no locks
         self._waits = meter.create_histogram(
             "zkfence.lock.wait.duration",
             "s",
@@ -179,6 +181,7 @@ class _Metrics:
 
     def _longest(self, kind: type[events.LockEvent]) -> _Callback:
         def observe(_: metrics.CallbackOptions) -> Iterable[metrics.Observation]:
+            _fork.notice_fork()
             now = time.time()
             longest = {"": 0.0}
             for event in [each for each in self._open.copy().values() if isinstance(each, kind)]:

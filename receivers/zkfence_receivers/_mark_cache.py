@@ -6,8 +6,8 @@ import threading
 from collections import OrderedDict
 from typing import Final
 
-from ._fork import register_fork_hook
 from ._receiver import Request
+from ._shared._fork import notice_fork, register_fork_hook
 from .words import Mark, Verdict, admit
 from .words._stamp import is_numbered
 
@@ -30,6 +30,7 @@ class MarkCache:
 
     def expected(self, request: Request) -> tuple[Mark, Mark] | None:
         """Predict the marks before and after a numbered change, or return ``None`` if the cache cannot be used."""
+        notice_fork()
         with self._lock:
             known = self._marks.get(request.resource)
         if known is None or known.token != request.stamp.token or not is_numbered(request.stamp):
@@ -47,5 +48,6 @@ class MarkCache:
                 self._marks.popitem(last=False)
 
     def forget(self, resource: str) -> None:
+        notice_fork()
         with self._lock:
             self._marks.pop(resource, None)

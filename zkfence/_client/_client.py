@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import logging
 import math
-import os
 import time
 import warnings
 from collections import defaultdict, deque
@@ -29,6 +28,8 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.serialization import SASL, Auth, CloseInstance, Connect, Create, Create2, Sync
 from kazoo.protocol.states import KazooState, KeeperState
+
+from zkfence_receivers._shared._fork import after_fork, notice_fork
 
 from .._logging import flush_log, get_logger, in_background
 from ._compat import incompatibilities
@@ -114,6 +115,12 @@ class Client(KazooClient):
         """
         return self._negotiation.timeout
 
+    @property
+    def connected(self) -> bool:
+        """Whether the client is connected to a server. It is false in a forked child."""
+        notice_fork()
+        return bool(super().connected)
+
     def __enter__(self) -> Self:
         return self
 
@@ -132,6 +139,7 @@ class Client(KazooClient):
 
         Raises the handler's timeout exception on timeout, and kazoo's AuthFailedError if the credentials are rejected.
         """
+        notice_fork()
         deadline = time.monotonic() + timeout
         self._connection.start_timeout = timeout
         try:
@@ -161,6 +169,7 @@ class Client(KazooClient):
                     raise
 
     def start_async(self) -> Any:
+        notice_fork()
         live = super().start_async()
         _started.add(self)
         return live
@@ -175,6 +184,7 @@ class Client(KazooClient):
 
     def call_all(self, calls: Sequence[tuple[Any, Any]]) -> bool:
         """Queue several (request, result) pairs to be sent together. Return whether they were accepted."""
+        notice_fork()  # a child must not send on its parent's socket
         make_error = _ERRORS_BY_STATE.get(self._state)
         if make_error is None:
             try:
@@ -234,6 +244,7 @@ class Client(KazooClient):
 
     def close(self) -> None:
         """Free the resources of a stopped client, and wait up to a second for queued log records."""
+        notice_fork()
         super().close()
         flush_log()  # a multiprocessing child exits without running atexit hooks
 
@@ -245,6 +256,7 @@ class Client(KazooClient):
 
     def ask_to_end(self, grace: float) -> bool:
         """Start closing the session, with ``grace`` seconds to finish. Return ``False`` if already stopped."""
+        notice_fork()
         if self._stopped.is_set():
             return False
         try:
@@ -354,4 +366,4 @@ def _reset_after_fork() -> None:
 
 
 atexit.register(_close_at_exit)
-os.register_at_fork(after_in_child=_reset_after_fork)
+after_fork(_reset_after_fork)

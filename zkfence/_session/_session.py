@@ -13,6 +13,8 @@ from weakref import WeakValueDictionary
 from kazoo.client import KazooClient
 from kazoo.protocol.states import EventType, KazooState, WatchedEvent
 
+from zkfence_receivers._shared._fork import after_fork, notice_fork
+
 from .._client._client import Client
 from .._client._handler import never_blocks
 from .._client._internals import thread_started_at, xid_listener
@@ -92,6 +94,7 @@ class Session:
     @classmethod
     def of(cls, client: KazooClient) -> Session:
         """Return the client's session object, creating it on first use."""
+        notice_fork()
         with cls._registry:
             session = cls._by_client.get(id(client))
             if session is None:
@@ -100,6 +103,7 @@ class Session:
 
     @classmethod
     def all(cls) -> list[Session]:
+        notice_fork()
         with cls._registry:
             return list(cls._by_client.values())
 
@@ -304,5 +308,4 @@ class Session:
         self.jobs.submit(job, first=first)
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=Session._after_fork)
+after_fork(Session._after_fork)

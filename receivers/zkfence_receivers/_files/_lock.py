@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from resource import RLIM_INFINITY, RLIMIT_NOFILE, getrlimit
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
+from .._shared._fork import after_fork, notice_fork
 from ..words import StoreBusy, StoreFailed
 from ._directory import Descriptor, Directory
 from ._errors import UnsafeEntry
@@ -39,6 +40,7 @@ class Locks(Generic[T]):
     """
 
     def __init__(self, directory: Directory, timeout: float) -> None:
+        notice_fork()
         self._directory = directory
         self._timeout = timeout
         self._closed = False
@@ -57,6 +59,7 @@ class Locks(Generic[T]):
         self._reset()
 
     def close(self) -> None:
+        notice_fork()
         self._closed = True
         with _guard:
             while self._files:
@@ -72,6 +75,7 @@ class Locks(Generic[T]):
 
         The lock is always released on exit, even if a signal handler raises before the acquisition is recorded.
         """
+        notice_fork()  # flock does not exclude processes that share an inherited descriptor
         file, acquired = self._files.get(name) or self._new_file(name, resource), False
         try:
             deadline = None if file.mutex.acquire(blocking=False) else self._wait_for_mutex(file, resource)
@@ -347,4 +351,4 @@ def _after_fork_in_child() -> None:
         locks.reset_after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork_in_child)
+after_fork(_after_fork_in_child)

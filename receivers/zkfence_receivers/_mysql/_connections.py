@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import math
-import select
 import sys
 import threading
 import time
@@ -17,8 +16,9 @@ from weakref import WeakSet
 import pymysql
 from pymysql.cursors import Cursor
 
-from .._fork import register_fork_hook
+from .._shared._fork import notice_fork, register_fork_hook
 from .._sql._connection_limit import ConnectionLimit
+from .._sql._idle_sockets import is_readable
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._open_blocks import unwrapped
 from ..words import ReceiverError, StoreFailed, UnsafeStore
@@ -159,11 +159,7 @@ class MySQLSession:
     def is_alive(self) -> bool:
         """Return whether the connection is open and idle. Pending input usually means that the server disconnected."""
         sock: Any = getattr(self._connection, "_sock", self._connection)  # mysqlclient's connection has fileno()
-        if sock is None:
-            return False
-        poll = select.poll()
-        poll.register(sock, select.POLLIN)
-        return not poll.poll(0)
+        return sock is not None and not is_readable(sock)
 
     def named_lock(self, resource: str, timeout: int, *, hold: bool) -> str:
         """Return an SQL condition that waits for the resource's named lock. If ``hold`` is true, the lock is kept.
@@ -334,6 +330,7 @@ class MySQLSessionPool:
                 self._release(session, usable)
 
     def close(self) -> None:
+        notice_fork()
         with self._lock:
             self._closed = True
             while self._idle:

@@ -17,7 +17,7 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import ConnectionPool
 
-from .._fork import register_fork_hook
+from .._shared._fork import notice_fork, register_fork_hook
 from .._shared._secrets import Renewable
 from .._sql._connection_limit import ConnectionLimit
 from .._sql._lost_responses import ConnectionLost, Unreachable
@@ -177,6 +177,7 @@ class OwnConnections(ConnectionSource):
         return None
 
     def close(self) -> None:
+        notice_fork()
         self._closed = True
         self._close_idle()
 

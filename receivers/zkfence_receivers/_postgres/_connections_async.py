@@ -15,7 +15,7 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool
 
-from .._fork import register_fork_hook
+from .._shared._fork import notice_fork, register_fork_hook
 from .._shared._secrets import Renewable
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import StoreBusy
@@ -156,6 +156,7 @@ class OwnConnections(ConnectionSource):
         return None
 
     async def close(self) -> None:
+        notice_fork()
         self._closed = True
         await self._close_idle()
 

@@ -6,7 +6,6 @@ it: `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejected a
 
 from __future__ import annotations
 
-import select
 from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ from typing import Any, Final, Self, TypeAlias, TypeVar
 
 import psycopg
 
+from .._sql._idle_sockets import is_readable
 from .._sql._lost_responses import ConnectionLost
 
 T = TypeVar("T")
@@ -126,9 +126,7 @@ def check_alive(connection: Connection | AsyncConnection) -> None:
     """Raise `LostWhileIdle` if an idle connection is readable, which usually means that the server closed it."""
     if connection.closed:
         raise LostWhileIdle(psycopg.OperationalError("the connection was closed before it was used"))
-    poll = select.poll()
-    poll.register(connection.fileno(), select.POLLIN)
-    if poll.poll(0):
+    if is_readable(connection.fileno()):
         raise LostWhileIdle(psycopg.OperationalError("the connection was closed while it was idle"))
 
 

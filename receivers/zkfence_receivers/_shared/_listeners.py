@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import atexit
 import logging
-import os
 import queue
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import Final
+
+from ._fork import after_fork, notice_fork
 
 _log: Final = logging.getLogger("zkfence")
 _MAX_QUEUED: Final = 10_000  # per listener; further events are dropped
@@ -43,12 +45,14 @@ def listen(listener: Callable[[Event], object]) -> Callable[[], None]:
 
 def attach(listener: Listener) -> Callable[[], None]:
     global listeners
+    notice_fork()
     listener.start()
     with _listeners_lock:
         listeners = (*listeners, listener)
 
     def unsubscribe() -> None:
         global listeners
+        notice_fork()
         with _listeners_lock:
             listeners = tuple(each for each in listeners if each is not listener)
         listener.stop()
@@ -58,6 +62,7 @@ def attach(listener: Listener) -> Callable[[], None]:
 
 def emit(event: Event) -> None:
     """Queue ``event`` for every listener. Never blocks or locks, so it is safe in any thread and in signal handlers."""
+    notice_fork()
     for listener in listeners:
         listener.put(event)
 
@@ -80,7 +85,7 @@ class Listener:
 
     def stop(self) -> None:
         self._events.put(None)
-        if threading.current_thread() is not self._thread:
+        if self._thread.is_alive() and threading.current_thread() is not self._thread:
             self._thread.join(_DRAIN_TIMEOUT)
 
     def _run(self) -> None:
@@ -104,13 +109,15 @@ def _restart_after_fork() -> None:
     global _listeners_lock
     _listeners_lock = threading.Lock()
     for listener in listeners:
-        listener.start()
+        with suppress(RuntimeError):  # no thread is available, for example at exit
+            listener.start()
 
 
 def _stop_all() -> None:
+    notice_fork()
     for listener in listeners:
         listener.stop()
 
 
-os.register_at_fork(after_in_child=_restart_after_fork)
+after_fork(_restart_after_fork)
 atexit.register(_stop_all)

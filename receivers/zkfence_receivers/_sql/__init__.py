@@ -5,6 +5,7 @@
 - ``_lost_responses``: retries requests and determines the outcome of a COMMIT that got no response.
 - ``_open_blocks``: tracks the connections that are inside a block.
 - ``_connection_limit``: queues requests for a connection.
+- ``_idle_sockets``: detects that the server has closed an idle connection.
 - ``_protection``: templates and error codes for protected tables.
 - ``_url_drivers``: translates SQLAlchemy's URL schemes.
 - ``_alembic``: hides the receivers' tables from Alembic's autogenerate.

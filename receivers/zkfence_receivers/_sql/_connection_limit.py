@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Final
 
-from .._fork import register_fork_hook
+from .._shared._fork import notice_fork, register_fork_hook
 from ..words import StoreBusy
 
 _DEFAULT_LIMIT: Final = 10
@@ -104,6 +104,7 @@ class ConnectionLimit:
 
     def _enter(self, slot: _Slot, counted: bool) -> bool:
         """Return whether the request may start now. This keeps FIFO order, as freed slots go to waiters first."""
+        notice_fork()  # every request passes here before it takes a connection
         if (reference := _current.get()) and (outer := reference()) and outer.in_use:
             slot.outer = outer
             outer.nested.add(slot)

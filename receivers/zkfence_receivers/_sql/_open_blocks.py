@@ -8,6 +8,7 @@ import socket
 from collections.abc import Sequence
 from typing import Any, Final, Self
 
+from .._shared._fork import after_fork, notice_fork
 from ..words import ReceiverError
 
 _open: Final[dict[int, OpenBlock]] = {}  # keyed by id(unwrapped(connection))
@@ -35,6 +36,7 @@ class OpenBlock:
         return self
 
     def __exit__(self, *error: object) -> None:
+        notice_fork()  # before the commit or the rollback
         if not self.inherited:
             del _open[self._key]
 
@@ -78,4 +80,4 @@ def _disconnect_child() -> None:
     _open.clear()
 
 
-os.register_at_fork(after_in_child=_disconnect_child)
+after_fork(_disconnect_child)

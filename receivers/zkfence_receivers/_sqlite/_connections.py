@@ -3,6 +3,9 @@
 All connections are closed before a fork. SQLite tracks its file locks per process, and a child inherits that record but
 not the locks. Even a new connection in the child would skip locking and could lose commits, for example when the parent
 closes the database and deletes the WAL that the child is writing to.
+
+A fork that skips Python's hooks, as uWSGI's does, leaves the connections open. The child then cannot use the database.
+It cannot close them either, because SQLite would checkpoint and delete the WAL on the basis of that record.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import weakref
 from types import TracebackType
 from typing import Final
 
+from .._shared._fork import after_fork, notice_fork
 from ..words import StoreFailed
 from ._database import Connection, DatabaseFile, Prepare
 from ._errors import translate
@@ -30,7 +34,8 @@ class SqlitePool:
     """
 
     def __init__(self, database: DatabaseFile) -> None:
-        self.write_lock = WriteLock()
+        notice_fork()
+        self._write_lock = WriteLock()
         self._database = database
         self._idle: list[Connection] = []
         self._users: list[int] = []  # ids of the threads that hold a connection
@@ -41,11 +46,18 @@ class SqlitePool:
         _pools.add(self)
 
     @property
+    def write_lock(self) -> WriteLock:
+        notice_fork()
+        return self._write_lock
+
+    @property
     def unusable(self) -> bool:
         """Whether this process was forked while the parent was using the database."""
+        notice_fork()
         return self._database.path in _unusable
 
     def take(self, resource: str, deadline: float) -> Connection:
+        notice_fork()
         with self._lock:
             self._enter(resource)
             if self._idle:
@@ -60,8 +72,7 @@ class SqlitePool:
 
     def put_back(self, connection: Connection, *, keep: bool) -> None:
         if self.unusable:
-            # Leak the connection. The parent still uses it, and closing it here, even at exit, could corrupt it.
-            ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
+            _leak(connection)
             return
         with self._lock:
             try:
@@ -73,6 +84,7 @@ class SqlitePool:
                 self._leave()
 
     def close(self) -> None:
+        notice_fork()
         with self._lock:
             self._closed = True
             self._close_idle()
@@ -93,9 +105,11 @@ class SqlitePool:
         self._lock.release()
 
     def after_fork_in_child(self) -> None:
-        if self._users:
+        if self._users or self._idle:
             _unusable.add(self._database.path)
-        self.write_lock = WriteLock()
+        while self._idle:
+            _leak(self._idle.pop())
+        self._write_lock = WriteLock()
         self._users = []
         self._waiting_forks = 0
         self._lock = threading.RLock()
@@ -110,7 +124,8 @@ class SqlitePool:
                 resource,
                 f"{resource!r}: this process was forked while its parent was using the database, so it cannot use "
                 "SQLite safely. Fork outside transaction() blocks, or use the multiprocessing start method 'spawn' "
-                "or 'forkserver'",
+                "or 'forkserver'. Under uWSGI, set lazy-apps, or close the receiver before the fork and create another "
+                "in each worker",
             )
         if self._closed:
             raise StoreFailed(resource, f"{resource!r}: this receiver is closed; nothing was changed")
@@ -247,7 +262,13 @@ _forking = threading.RLock()
 _held: list[SqlitePool] = []
 
 
+def _leak(connection: Connection) -> None:
+    """Never close an inherited connection. The parent still uses it, and closing it, even at exit, could corrupt it."""
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
+
+
 def _before_fork() -> None:
+    notice_fork()
     _forking.acquire()
     for connections in sorted(_pools, key=id):
         connections.before_fork()
@@ -263,8 +284,10 @@ def _after_fork_in_parent() -> None:
 def _after_fork_in_child() -> None:
     global _forking
     _forking = threading.RLock()
-    while _held:
-        _held.pop().after_fork_in_child()
+    _held.clear()
+    for connections in list(_pools):
+        connections.after_fork_in_child()
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent)
+after_fork(_after_fork_in_child)

@@ -84,7 +84,8 @@ class SqliteReceiver(Receiver):
 
     The receiver is thread-safe. It closes its connections before a fork, so a child forked outside a ``transaction()``
     block can use it. If *other* connections to the file were open during the fork, SQLite does not allow the child to
-    use the database at all.
+    use the database at all. uWSGI forks without notice, so its workers raise `StoreFailed` if the receiver made a
+    request before the fork.
 
     In addition to the errors of the base class, requests raise `StoreFailed` if nothing was applied (a full disk, or a
     corrupt or replaced file), and `OutcomeUnknown` if a failed commit may have taken effect. ``sqlite3`` errors
@@ -117,7 +118,9 @@ class SqliteReceiver(Receiver):
         self._close = weakref.finalize(self, self._connections.close)
         if not read_only:
             deadline = self._deadline()
-            with translated(real_path), BorrowedConnection(self._connections, real_path, deadline) as connection:
+            # Keep no connection, so that uWSGI's workers can use a receiver that was only created before the fork.
+            borrowed = BorrowedConnection(self._connections, real_path, deadline, reusable=False)
+            with translated(real_path), borrowed as connection:
                 self._database.create_tables(connection, deadline)
 
     @staticmethod

@@ -1,0 +1,15 @@
+"""Detects that the server has closed an idle connection, before a request is sent on it."""
+
+from __future__ import annotations
+
+import select
+from typing import Any
+
+
+def is_readable(sock: Any) -> bool:
+    """Return whether a socket or file descriptor has pending input or was closed by the peer, without waiting."""
+    if not hasattr(select, "poll"):  # eventlet removes it. Unlike the built-in select(), its own accepts any descriptor
+        return bool(select.select([sock], [], [], 0)[0])
+    poll = select.poll()
+    poll.register(sock, select.POLLIN)
+    return bool(poll.poll(0))
