@@ -178,6 +178,8 @@ def check_syntax(block: Block) -> None:
             compiled(block, block.code)
         case "sh":
             subprocess.run(["bash", "-n", "-c", block.code], check=True)
+        case "js":
+            subprocess.run(["node", "--check"], input=block.code, text=True, check=True)
         case "json":
             for line in block.code.splitlines():
                 json.loads(line)
