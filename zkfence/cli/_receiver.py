@@ -21,6 +21,7 @@ from zkfence_receivers.words._admit import floor_of
 from . import _options as options
 from ._output import EXIT_FAILURE, Output, confirm, fail
 from ._protect import protect, unprotect
+from ._recover import recover
 from ._retire import retire
 from ._serve import serve
 from ._stores import STORES, AddressError, StoreAdapter, store_at
@@ -32,6 +33,7 @@ _LOWEST_TOKEN: Final = "1"
 _SUPPORTED_KINDS: Final = {
     "protect": ("postgres", "mysql"),
     "unprotect": ("postgres", "mysql"),
+    "recover": ("file",),
     "retire": ("mysql", "postgres", "redis", "sqlite"),
     "sweep": SWEEPABLE_KINDS,
 }
@@ -116,7 +118,9 @@ def adopt(
     with store.preview() as (receiver, where):
         mark, data = receiver.mark(resource), _data_summary(store, receiver, resource)
         if mark is not None:
-            fail(f"{resource!r} already has a mark (token {mark.token.dotted}, lock {mark.lock!r}). Nothing changed.")
+            hint = " If it raises Unfenced, run `zkfence receiver recover`." if store.kind == "file" else ""
+            found = f"token {mark.token.dotted}, lock {mark.lock!r}"
+            fail(f"{resource!r} already has a mark ({found}). Nothing changed.{hint}")
         if data == _NO_DATA:
             fail(f"{resource!r} has no data to adopt; workers can claim it directly. Nothing changed.")
         if (floor := floor_of(receiver._floors(), using.lock)) is not None and using.token < floor:
@@ -229,6 +233,7 @@ _COMMANDS: Final[dict[str, tuple[Callable[..., None], str]]] = {
     "check": (check, ""),
     "adopt": (adopt, "report-7 --lock NAMESPACE-ID/report-7"),
     "reset-mark": (reset_mark, "report-7 --expect 9.1 --to 7.41 --reason 'a forged token'"),
+    "recover": (recover, "--zk zk1:2181"),
     "protect": (protect, "orders --resource 'order-{id}'"),
     "unprotect": (unprotect, "orders"),
     "retire": (retire, "order-"),

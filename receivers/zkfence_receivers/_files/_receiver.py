@@ -6,6 +6,7 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import IO, Literal, TypeVar
 
@@ -45,7 +46,7 @@ from ._recovery import FILES, current_state, kind_of, state_of
 from ._root import Root
 from ._staged import FileDataset, FileStream
 from ._state import DataStatus, ResourceFiles, ResourceState
-from ._versions import FileVersions, open_version, pin, pin_name, resource_at, stems_with_versions, versions_path
+from ._versions import FileVersions, open_version, pin, pin_name, resource_at, stems_with, versions_path
 
 T = TypeVar("T")
 
@@ -97,6 +98,7 @@ class FileReceiver(VersionedReceiver):
         durability: Literal["verify", "asserted"] = "verify",
         read_only: bool = False,
         _xattrs: bool = True,
+        _recovering: bool = False,
     ) -> None:
         super().__init__(retention)
         timeout = seconds(lock_timeout, "lock_timeout")
@@ -108,7 +110,9 @@ class FileReceiver(VersionedReceiver):
         read_only = is_read_only(str(self._path), read_only)
         check_file_system(str(self._path), durability, sqlite=False, read_only=read_only)
         self._writable = (
-            None if read_only else Root.open(self._path, file_mode=file_mode, timeout=timeout, xattrs=_xattrs)
+            None
+            if read_only
+            else Root.open(self._path, file_mode=file_mode, timeout=timeout, xattrs=_xattrs, recovering=_recovering)
         )
         self._close = weakref.finalize(self, self._writable.close if self._writable else lambda: None)
 
@@ -266,7 +270,24 @@ class FileReceiver(VersionedReceiver):
         return FileDataset(self._root, resource, stamp)
 
     def _stored_names(self) -> list[str]:
-        return stems_with_versions(self._root)
+        return stems_with(self._root, ".versions")
+
+    def _marked_names(self) -> list[str]:
+        """Return the encoded names of all resources that have a mark."""
+        return [stem for stem in stems_with(self._root, ".mark") if stem != "+store"]
+
+    def _prepare_adoption(self, stored_name: str) -> tuple[str, Mark] | None:
+        """Return the resource's name and mark if its data has lost its tag. Raises if the resource is damaged."""
+        resource = resource_at(self._root, stored_name)
+        with translated(resource), self._locks.hold(FileNames.of(resource).lock, resource) as lock:
+            files = current_state(lock, kind_of(self._root, resource), self._root, resource)
+            if not (isinstance(files, ResourceFiles) and files.data is DataStatus.FOREIGN and files.mark):
+                return None
+            # Only the tag recorded the last write. Assume that the last holder wrote, so older readers stay rejected.
+            lock.begin_change()
+            files.claim(replace(files.mark, written=files.mark.token))
+            lock.end_change(files.revision, files)
+            return resource, files.mark
 
     def _versions_at(self, stored_name: str) -> FileVersions:
         return self._versions(resource_at(self._root, stored_name), staged=True)

@@ -6,6 +6,7 @@ import errno
 import fcntl
 import json
 import os
+import shlex
 import stat
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -58,8 +59,11 @@ class Root:
     mounted: frozenset[str]  # the entries of `data` that are mount points
 
     @classmethod
-    def open(cls, path: Path, *, file_mode: int, timeout: float, xattrs: bool) -> Self:
-        """Open or create a store. Raises `UnsafeStore`, or `StoreBusy` if another process keeps it locked."""
+    def open(cls, path: Path, *, file_mode: int, timeout: float, xattrs: bool, recovering: bool = False) -> Self:
+        """Open or create a store. Raises `UnsafeStore`, or `StoreBusy` if another process keeps it locked.
+
+        ``recovering`` puts back the store's own extended attribute. Data files without theirs still raise `Unfenced`.
+        """
         with _opening(path) as opened:
             data = opened.enter_context(closing(_open_data(path, directory_mode(file_mode))))
             meta = opened.enter_context(closing(data.subdirectory(META)))
@@ -70,7 +74,7 @@ class Root:
                 _check_locks(meta)
                 for directory, name in ((data, META), (meta, _STORE.lock)):
                     _check_case(directory, name)
-                keeping = _read_keeping(meta, xattrs) or _initialize_store(meta, xattrs)
+                keeping = _read_keeping(meta, xattrs, recovering=recovering) or _initialize_store(meta, xattrs)
             opened.pop_all()
             return cls(data, meta, locks, ResetLog(meta, locks), keeping, file_mode, mounted)
 
@@ -134,8 +138,8 @@ def _opening(path: Path) -> Iterator[ExitStack]:
         raise _unsafe(path, f"{error}. {SAME_USER}" if isinstance(error, PermissionError) else str(error)) from error
 
 
-def _read_keeping(meta: Directory, xattrs: bool) -> Keeping | None:
-    """Return where the store keeps write records, or ``None`` if it is new. Writes nothing, as the disk may be full."""
+def _read_keeping(meta: Directory, xattrs: bool, *, recovering: bool = False) -> Keeping | None:
+    """Return where the store keeps write records, or ``None`` if it is new. The disk may be full, so avoid writing."""
     raw = meta.read(_STORE.mark)
     if raw is None:
         return None
@@ -147,11 +151,15 @@ def _read_keeping(meta: Directory, xattrs: bool) -> Keeping | None:
     if type(version) is not int or version != FORMAT:
         raise _unsafe(meta.path, f"it has format {version!r}, but this version reads format {FORMAT}; upgrade zkfence")
     if keeping is Keeping.XATTR and not (xattrs and _has_attribute(meta, _STORE.mark)):
-        raise _unsafe(
-            meta.path,
-            f"it stores marks in the extended attribute {ATTRIBUTE}, which is missing from its metadata file. Use a "
-            "file system with extended attributes, and preserve them when copying the store (cp -a, rsync -aHX)",
-        )
+        if not (recovering and _supports_xattrs(meta)):
+            store = str(Path(meta.path).parent)
+            raise _unsafe(
+                store,
+                f"it stores marks in the extended attribute {ATTRIBUTE}, which was lost in a copy or restore. Put it "
+                "on a file system with extended attributes, stop the workers, and run "
+                f"`zkfence receiver recover {shlex.quote(store)} --zk HOSTS`. See `zkfence docs backups`",
+            )
+        _write_store(meta, keeping)
     return keeping
 
 

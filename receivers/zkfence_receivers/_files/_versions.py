@@ -111,10 +111,10 @@ def remove_all(resource: str, paths: list[Path]) -> None:
         raise StoreFailed(resource, f"{resource!r}: could not delete {', '.join(failures[:3])}")
 
 
-def stems_with_versions(root: Root) -> list[str]:
+def stems_with(root: Root, suffix: str) -> list[str]:
     with translated(""):
         root.check_location("")
-        return [path.stem for path in Path(root.meta.path).iterdir() if path.suffix == ".versions"]
+        return [path.stem for path in Path(root.meta.path).iterdir() if path.suffix == suffix]
 
 
 def resource_at(root: Root, stem: str) -> str:
@@ -126,7 +126,7 @@ def resource_at(root: Root, stem: str) -> str:
             record = root.meta.read(FileNames.with_stem(stem).mark) or b""
             return str(json.loads(record.partition(b"\n")[0])["resource"])
     except (ValueError, TypeError, KeyError) as error:
-        raise MarkCorrupt(stem, f"cannot determine which resource owns {root.meta.path}/{stem}.versions") from error
+        raise MarkCorrupt(stem, f"cannot determine which resource owns {root.meta.path}/{stem}.*") from error
 
 
 class FileVersions(Versions):
