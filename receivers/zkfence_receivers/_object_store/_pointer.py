@@ -6,12 +6,12 @@ import enum
 import hashlib
 import json
 import secrets
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Self
 from urllib.parse import unquote
 
 from .._versions._sweep import VERSION, new_version
-from ..words import InvalidName, Mark, MarkCorrupt, Stamp, Token, encode_component
+from ..words import InvalidName, Mark, MarkCorrupt, Stamp, encode_component
 from ..words._encoding import load_object
 
 FORMAT: Final = 1
@@ -173,10 +173,15 @@ class Keys:
         """Return a unique body key that contains the writer's token."""
         return self.bodies + new_version(stamp)
 
-    def token_of(self, body: str) -> Token | None:
-        """Return the token in a body key, or ``None`` if the key is not a body of this resource."""
-        found = VERSION.fullmatch(body.removeprefix(self.bodies))
-        return Token(int(found[1])) if found and body.startswith(self.bodies) else None
+    def resolve(self, body: Body) -> Body | None:
+        """Return the same body under this store's prefix, or ``None`` if it is not a body of this resource.
+
+        A copied pointer still has the original's prefix. That store may be live, so its objects must not be touched.
+        """
+        after_prefix = self.bodies[self.bodies.rindex("/.zkfence/") :] + body.version
+        if VERSION.fullmatch(body.version) and body.key.endswith(after_prefix):
+            return replace(body, key=self.bodies + body.version)
+        return None
 
 
 def probe_key(prefix: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from .._receiver import ABSENT, EXISTED, Reply, Request
 from .._streams._staged import staged_in
@@ -33,11 +33,12 @@ class StoredResource:
         if found is None:
             return PointerState(None)
         pointer = Pointer.from_json(found.data, self.resource)
-        if pointer.body is not None and self._keys.token_of(pointer.body.key) is None:
+        body = pointer.body and self._keys.resolve(pointer.body)
+        if pointer.body is not None and body is None:
             raise MarkCorrupt(
                 self.resource, f"the pointer refers to {pointer.body.key!r}, which does not belong to this resource"
             )
-        return PointerState(pointer, found.etag)
+        return PointerState(replace(pointer, body=body), found.etag)
 
     def state(self) -> PointerState:
         """Read the full state. Raises `MarkCorrupt` if the pointer is invalid, or is missing although bodies exist."""
