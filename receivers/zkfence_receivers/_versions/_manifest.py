@@ -54,14 +54,21 @@ def dataset_snapshot(
     resource: str, path: str, token: Token | None, manifest: Manifest, found: Manifest, read: Callable[[str], IO[bytes]]
 ) -> Snapshot:
     """Check the ``found`` files against the manifest and return a snapshot. A straggling task may have changed them."""
-    advice = "Wait for all tasks before leaving the stage() block, and commit a new version"
+    advice = "wait for all tasks before leaving the stage() block, and commit a new version"
     if damaged := [name for name, entry in manifest.items() if name not in found or found[name].size != entry.size]:
         raise StoreFailed(
-            resource, f"{resource!r}: {_summarize(damaged)} in {path} changed or disappeared after the commit. {advice}"
+            resource,
+            f"{resource!r}: {_summarize(damaged)} in {path} changed or disappeared after the commit. If the store was "
+            f"copied or restored, the copy is incomplete. Otherwise, {advice}",
         )
     # Only warn, because restoring a backup or rewriting the same bytes also changes the ETag or modification time.
     if late := [name for name, entry in found.items() if manifest.get(name) != entry]:
-        message = f"{resource!r}: {_summarize(late)} in {path} appeared or changed after the commit. {advice}"
+        cause = (
+            "Only modification times or ETags differ, which is harmless if the store was copied or restored. Otherwise,"
+            if found.keys() == manifest.keys()
+            else "The commit did not include every file, so"
+        )
+        message = f"{resource!r}: {_summarize(late)} in {path} appeared or changed after the commit. {cause} {advice}"
         warnings.warn(message, RuntimeWarning, stacklevel=4)
     files = [f"{path}/{name}" for name in sorted(manifest)]
     return Snapshot(path, files, token, total_size(manifest), read, frozenset(manifest))

@@ -193,7 +193,7 @@ def test_object_at_stage_path_prevents_commit(backend, store, dataset):
 def test_write_after_commit_with_keep_path_is_detected(backend, store, dataset):
     stage = commit(backend, dataset, OLD, keep_path=True)
     backend.put(f"{stage.path}/extra", b"late")
-    with pytest.warns(RuntimeWarning, match="extra"):
+    with pytest.warns(RuntimeWarning, match="extra.*did not include every file"):
         assert contents(store.snapshot("sales")) == OLD
     backend.put(f"{stage.path}/day=1/part-0", b"ONE")
     with suppress(FileNotFoundError):
@@ -203,6 +203,13 @@ def test_write_after_commit_with_keep_path_is_detected(backend, store, dataset):
     backend.put(f"{stage.path}/day=1/part-0", b"longer")
     with pytest.raises(StoreFailed, match="part-0"):
         store.snapshot("sales")
+
+
+@on_files
+def test_warning_names_copy_as_cause_of_changed_modification_time(store, dataset):
+    os.utime(store.snapshot("sales").files[0], (0, 0))
+    with pytest.warns(RuntimeWarning, match="harmless if the store was copied or restored"):
+        assert contents(store.snapshot("sales")) == OLD
 
 
 @pytest.mark.slow
