@@ -5,12 +5,12 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
+import queue
 import signal
 import threading
 import time
 from collections.abc import Callable
 from enum import Enum, auto
-from queue import Empty, SimpleQueue
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -105,7 +105,7 @@ class ExitOnSignals:
         self._previous: dict[signal.Signals, Any] = {}
         self._stopping = threading.Event()
         # SimpleQueue is safe in a signal handler. Event.set() could deadlock with the interrupted thread.
-        self._events: SimpleQueue[_Event] = SimpleQueue()
+        self._events: queue.SimpleQueue[_Event] = queue.SimpleQueue()
         self._task: _Task | None = None
 
     # --- main thread -------------------------------------------------------------------------------------------------
@@ -253,7 +253,7 @@ class ExitOnSignals:
         while True:
             try:
                 event = self._events.get(timeout=max(0.0, deadline - time.monotonic()))
-            except Empty:
+            except queue.Empty:
                 return None
             if event is not _Event.POSTPONED:
                 return event

@@ -33,7 +33,8 @@ _LOOP_METHODS: Final[dict[str, tuple[str, ...]]] = {
 }
 _CONSTANTS: Final = "AUTH_XID CLOSE_RESPONSE PING_XID WATCH_XID _CONNECTION_DROP _SESSION_EXPIRED"
 _CONNECTION_ATTRIBUTES: Final = (
-    "_connection_routine _read_sock _ro_mode _rw_server _socket _write_sock _xid ping_outstanding sasl_options"
+    "_connection_routine _read_sock _ro_mode _rw_server _socket _write_sock _xid ping_outstanding retry_sleeper "
+    "sasl_options"
 )
 _CLIENT_ATTRIBUTES: Final = (
     "_call _child_watchers _conn_retry _connection _data_watchers _live _pending _queue _reset_session _session_id "

@@ -78,6 +78,7 @@ class StoppableConnection(SearchingConnection):
         super().close()
 
     def zk_loop(self) -> None:
+        self.retry_sleeper.sleep_func = self.handler.sleep_func  # see `Handler.start`
         try:
             super().zk_loop()
         finally:

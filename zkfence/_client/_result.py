@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from _thread import allocate_lock
+import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -79,7 +79,7 @@ class Result:
 
     def wait(self, timeout: float | None = None) -> bool:
         if not self._ready:
-            waiter = allocate_lock()
+            waiter = threading.Lock()  # looked up now, because gevent may have patched it since the import
             waiter.acquire()
             self._waiters.append(waiter)
             if not self._ready:

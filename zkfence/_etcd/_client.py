@@ -7,13 +7,13 @@ import contextlib
 import itertools
 import json
 import os
+import queue
 import ssl
 import sys
+import threading
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
-from queue import SimpleQueue
-from threading import Thread, current_thread, main_thread
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
 
@@ -93,7 +93,7 @@ class EtcdClient:
             return
         self._is_closed = False
         self._leases: dict[str, Callable[[str], None]] = {}  # the loss callback of each lease, by id
-        self.held: dict[str, Thread] = {}  # the acquiring thread of each grant, by key
+        self.held: dict[str, threading.Thread] = {}  # the acquiring thread of each grant, by key
         self._connections = [
             create_pool(host, port, (self._tls or ssl.create_default_context()) if secure else None)
             for secure, host, port in self._endpoints
@@ -217,9 +217,9 @@ class EtcdClient:
 
 def _interruptibly(call: Callable[..., Any], *arguments: object) -> Any:
     """Run ``call`` off the main thread, so that urllib3 cannot catch a `TimeoutError` raised by a signal handler."""
-    if current_thread() is not main_thread() or sys.is_finalizing():
+    if threading.current_thread() is not threading.main_thread() or sys.is_finalizing():
         return call(*arguments)
-    outcomes: SimpleQueue[Any] = SimpleQueue()
+    outcomes: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
     def run() -> None:
         try:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterator
-from time import monotonic, sleep
 from types import TracebackType
 
 from .._awaitable import BLOCKING_ONLY
@@ -16,12 +16,12 @@ from ._lock import FencedLock, FencedSemaphore
 
 def _wait_until(condition: Callable[[], bool], timeout: float) -> bool:
     """Poll ``condition`` for up to ``timeout`` seconds and return whether it became true."""
-    end = monotonic() + timeout
+    end = time.monotonic() + timeout
     while not condition():
-        left = end - monotonic()
+        left = end - time.monotonic()
         if left <= 0:
             return False
-        sleep(min(left, POLL_INTERVAL))
+        time.sleep(min(left, POLL_INTERVAL))
     return True
 
 

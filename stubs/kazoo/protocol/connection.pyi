@@ -19,6 +19,7 @@ class ConnectionHandler:
     client: KazooClient
     handler: IHandler
     logger: Any
+    retry_sleeper: KazooRetry
     sasl_options: Any
     connection_stopped: IEvent
     ping_outstanding: IEvent
