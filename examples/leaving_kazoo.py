@@ -1,4 +1,7 @@
-"""Migration from kazoo's Lock to zkfence while old and new workers are running. See docs/leaving-kazoo.md."""
+"""Migration from kazoo's Lock to zkfence while old and new workers are running. See docs/leaving-kazoo.md.
+
+``zk.Lock`` does not exclude workers that use Curator. That page has a replacement that does.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,7 +19,7 @@ def both_locks(zk: zkfence.Client, name: str) -> Iterator[zkfence.Grant]:
 
 
 def new_lock(zk: zkfence.Client, name: str) -> zkfence.FencedLock:
-    """Return the zkfence lock alone (step 2, once no old workers remain)."""
+    """Return the zkfence lock alone (step 3, once no old workers remain)."""
     return zkfence.FencedLock(zk, name)
 
 
