@@ -93,7 +93,10 @@ class WouldDeadlock(LockError):
     """The calling thread or task already holds the lock and would wait for itself indefinitely."""
 
     def __init__(self, lock_name: str, held: str, advice: str = "") -> None:
-        advice = advice or "reuse its grant, release it first, or create the lock with reentrant=True"
+        advice = advice or (
+            "reuse its grant, release it first, or create the lock with reentrant=True. Do not use that option if the "
+            "holder may be another job of a thread pool, because both jobs would then hold the lock"
+        )
         super().__init__(
             f"this thread or task already holds {held} of lock {lock_name!r} and would wait for itself: {advice}"
         )

@@ -249,8 +249,8 @@ def test_reentry_racing_with_release_or_loss_gets_new_token(
     first = reentrant.acquire(timeout=60)
     again = _lock_base.LockBase._reentrant_holding
 
-    def too_late(lock: FencedLock, owner: object, *, wait: bool) -> Any:
-        holding = again(lock, owner, wait=wait)
+    def too_late(lock: FencedLock, owner: object, timeout: float | None, *, wait: bool) -> Any:
+        holding = again(lock, owner, timeout, wait=wait)
         if holding is first._holding:
             if over == "released":
                 first.release()

@@ -93,7 +93,7 @@ class EtcdClient:
             return
         self._is_closed = False
         self._leases: dict[str, Callable[[str], None]] = {}  # the loss callback of each lease, by id
-        self.held: dict[str, threading.Thread] = {}  # the acquiring thread of each grant, by key
+        self.held: dict[str, tuple[threading.Thread, object]] = {}  # each grant's acquiring thread and lease, by key
         self._connections = [
             create_pool(host, port, (self._tls or ssl.create_default_context()) if secure else None)
             for secure, host, port in self._endpoints

@@ -14,6 +14,7 @@ from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps, To
 
 from .._errors import ForkedError, GrantReleased, LockError, LockLost
 from .._locks._grant_common import BlockingGrant
+from .._locks._owner import record_hold
 from .._logging import get_logger
 from .._session._lease import now
 from .._session._lock_events import LockEvents
@@ -117,7 +118,8 @@ class EtcdGrant(BlockingGrant):
         self._callbacks: list[Callable[[EtcdGrant], object]] = []
         self._reason = ""
         self._pid = os.getpid()
-        client.held[lease.key] = threading.current_thread()
+        record_hold(lease)
+        client.held[lease.key] = threading.current_thread(), lease
         client._leases[lease.id] = self._lose
         if client._is_closed:  # the client was closed after etcd's last response
             self._lose(CLOSED)

@@ -20,6 +20,7 @@ from zkfence_receivers.words import Mode, Stamp, Token, check_name, encode_compo
 from .._awaitable import BLOCKING_ONLY
 from .._contender import Contender
 from .._errors import LockError, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
+from .._locks._owner import SHARED_THREAD, is_own, may_queue
 from .._session._lease import now
 from .._session._lock_events import LockEvents
 from ._client import NOT_FOUND, EtcdClient, encode
@@ -85,7 +86,7 @@ class EtcdLock:
 
         ``timeout`` (seconds or a duration) covers the whole call. ``None`` waits indefinitely and 0 makes one attempt.
         Raises `LockTimeout`, `NoAnswer` if etcd did not respond, `WouldDeadlock` if this thread already holds the lock,
-        or `AccessDenied`.
+        or `AccessDenied`. Requests and tasks that share a thread are treated as in `zkfence.FencedLock.acquire`.
         """
         timeout = None if timeout is None else seconds(timeout, "timeout")
         grant = self.try_acquire() if timeout == 0 else self._acquire(timeout)
@@ -190,9 +191,10 @@ class EtcdLock:
 
         There may be hundreds of waiters, so each polls only as often as its lease must be renewed.
         """
-        if self._client.held.get(queue.first.path) is threading.current_thread():
+        owner, held = self._client.held.get(queue.first.path, (None, None))
+        if owner is threading.current_thread() and (is_own(held, owner) or not may_queue(until - now())):
             assert queue.first.token is not None
-            advice = "reuse its grant, or release it first"
+            advice = "reuse its grant, or release it first" if is_own(held, owner) else SHARED_THREAD
             raise WouldDeadlock(self.name, f"token {queue.first.token.dotted}", advice)
         older = {"max_create_revision": str(queue.place - 1)}
         response = self._client.ask("kv/range", self._keys("DESCEND", limit=1) | older, until)

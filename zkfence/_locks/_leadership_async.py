@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from asyncio import sleep
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from time import monotonic
 from types import TracebackType
 
 from .._awaitable import ASYNC_ONLY
@@ -18,9 +18,9 @@ from ._lock_async import FencedLock, FencedSemaphore
 
 async def _wait_until(condition: Callable[[], bool], timeout: float) -> bool:
     """Poll ``condition`` for up to ``timeout`` seconds and return whether it became true."""
-    end = monotonic() + timeout
+    end = time.monotonic() + timeout
     while not condition():
-        left = end - monotonic()
+        left = end - time.monotonic()
         if left <= 0:
             return False
         await sleep(min(left, POLL_INTERVAL))

@@ -56,6 +56,9 @@ class _Lock(LockBase):
         Raises `LockTimeout`, `LockCancelled` after `cancel`, `WouldDeadlock` if this thread already holds the lock,
         `NotConnected` if the client is not running, `TooManyLocks` or `AccessDenied`. A failed call leaves no node
         behind. Do not call it from a kazoo watch callback, whose thread is needed to wake it.
+
+        If another request or task acquired the lock in this thread, the call waits only if it has a ``timeout`` and no
+        event loop runs in the thread. Otherwise it raises `WouldDeadlock`, because the holder may need the thread.
         """
         if timeout is not None:
             timeout = seconds(timeout, "timeout")
@@ -111,7 +114,7 @@ class _Lock(LockBase):
         deadline = self._deadline(timeout, lookup)
         session.check_usable(self.name)
         owner = current_owner(session.client.handler)
-        existing = self._reentrant_holding(owner, wait=wait)
+        existing = self._reentrant_holding(owner, timeout, wait=wait)
         if existing is not None:
             grant = Grant(existing, raises_if_lost=self._raises_if_lost)
             if existing.state is HoldingState.HELD:

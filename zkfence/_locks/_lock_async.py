@@ -112,7 +112,7 @@ class _Lock(LockBase):
         deadline = self._deadline(timeout, lookup)
         session.check_usable(self.name)
         owner = current_task()
-        existing = self._reentrant_holding(owner, wait=wait)
+        existing = self._reentrant_holding(owner, timeout, wait=wait)
         if existing is not None:
             grant = Grant(existing, raises_if_lost=self._raises_if_lost)
             if existing.state is HoldingState.HELD:

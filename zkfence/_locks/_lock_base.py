@@ -28,7 +28,7 @@ from .._config._arguments import LOCK_ARGUMENT_HINTS, arguments_of, check_argume
 from .._config._settings import namespace_of
 from .._core._acquire import Acquirer, Acquisition
 from .._core._attempt import Attempt
-from .._core._kinds import EXCLUSIVE, Kind, semaphore
+from .._core._kinds import EXCLUSIVE, READ, Kind, semaphore
 from .._core._layout import CEILING, FORMAT, HANDOFF, MAX_CONTENDER_BYTES, MAX_PERMITS, Layout, slot_name
 from .._core._queue import Granted
 from .._core._semaphore import SlotAcquisition
@@ -41,6 +41,7 @@ from .._session._holding import Holding, HoldingState
 from .._session._inherited_acl import AclSource, InheritedAcl, may_write_own
 from .._session._lock_events import LockEvents
 from .._session._session import Session
+from ._owner import SHARED_THREAD, is_own, may_queue, record_hold
 
 _log: Final = logging.getLogger("zkfence")
 _HOST: Final = socket.gethostname()
@@ -192,7 +193,7 @@ class LockBase:
             explicit = None if isinstance(self._acl, InheritedAcl) else self._acl or self._session.client.default_acl
             warn_if_exposed(self._session.client, self._layout, explicit)
 
-    def _reentrant_holding(self, owner: object, *, wait: bool) -> Holding | None:
+    def _reentrant_holding(self, owner: object, timeout: float | None, *, wait: bool) -> Holding | None:
         """Return the `Holding` that a reentrant acquisition reuses, if any. Raises `WouldDeadlock` on self-deadlock."""
         held = []
         for holding in self._held.by(owner, self._lock_path):
@@ -204,11 +205,17 @@ class LockBase:
                 held.append(holding)
         if not held:
             return None
-        if self._reentrant and held[0].granted.attempt.kind == self._kind:
+        if own := [holding for holding in held if is_own(holding, owner)]:
+            if self._reentrant and own[0].granted.attempt.kind == self._kind:
+                return own[0]
+            if wait and self._would_deadlock(own):
+                raise WouldDeadlock(self.name, f"token {own[0].token.dotted}", self._deadlock_advice(own[0]))
+        if not (wait and self._would_deadlock(held)) or may_queue(timeout):
+            return None
+        if self._reentrant and held[0].granted.attempt.kind == self._kind == READ:  # readers can safely share a hold
+            record_hold(held[0])
             return held[0]
-        if wait and self._would_deadlock(held):
-            raise WouldDeadlock(self.name, f"token {held[0].token.dotted}", self._deadlock_advice(held[0]))
-        return None
+        raise WouldDeadlock(self.name, f"token {held[0].token.dotted}", SHARED_THREAD)
 
     def _deadlock_advice(self, held: Holding) -> str:
         """Return advice for a `WouldDeadlock` error that ``reentrant=True`` would not prevent, or an empty string."""
@@ -228,6 +235,8 @@ class LockBase:
             self._session.readable_acls = (self._acl, *self._session.readable_acls[:_RECENT_ACLS])
         _, *others = procedure.attempts  # the first attempt is the one that carries the token
         holding = Holding(self._held, owner, self._lock_path, granted, tuple(others), events, self._acl)
+        if isinstance(owner, threading.Thread):
+            record_hold(holding)
         self._held.add(holding)
         return holding
 
@@ -274,7 +283,8 @@ class SimpleLockBase(LockBase):
         :param info: a short description, shown in lists of contenders.
         :param acl: the ACL for new nodes. Defaults to the client's ``default_acl``, or else the namespace's ACL.
         :param reentrant: give a thread or task that already holds the lock another grant with the *same* token, instead
-            of raising `WouldDeadlock`. The last release frees the lock.
+            of raising `WouldDeadlock`. The last release frees the lock. Jobs of a plain ``ThreadPoolExecutor`` that run
+            in one thread count as one holder, so a job must release the lock before it returns.
         :param raise_if_lost: raise `LockLost` at the end of a ``with`` block if the lock is known to be lost and the
             block raised no exception.
         :param session_timeout: the negotiated session timeout, if the client cannot report it. It applies to all locks

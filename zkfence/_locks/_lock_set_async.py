@@ -77,7 +77,7 @@ class FencedLocks(LockSetBase[FencedLock]):
         since = self._session.now()
         owner = current_task()
         for lock in self._locks:
-            lock._reentrant_holding(owner, wait=timeout != 0)
+            lock._reentrant_holding(owner, timeout, wait=timeout != 0)
         while True:
             grants = Grants()
             try:

@@ -53,6 +53,7 @@ class Holding:
     """
 
     __slots__ = (
+        "__weakref__",
         "_events",
         "_handle",
         "_handles",
