@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 
 from zkfence_receivers import MemoryReceiver
+from zkfence_receivers._health import RESOURCE
 from zkfence_receivers._mounts import mounted_in
 from zkfence_receivers.words import encode_component
 
@@ -75,6 +77,10 @@ class FileStore(StoreAdapter):
             xattr = receiver.keeping == "xattr"
         found.facts["records"] = "in extended attributes" if xattr else "in sidecar files (more fsync calls)"
         return found
+
+    def _has_no_marks(self, receiver: Any) -> bool:
+        with os.scandir(receiver._root.meta.path) as entries:
+            return all(each.name.startswith(("+", RESOURCE)) or not each.name.endswith(".mark") for each in entries)
 
     def describe_data(self, resource: str) -> str | None:
         path = self._directory / encode_component(resource)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
+
+from zkfence_receivers._health import RESOURCE
 
 from .._options import Asserted
 from ._store import StoreAdapter, StoreReport
@@ -43,10 +45,19 @@ class MySQLStore(StoreAdapter):
     def inspect(self) -> StoreReport:
         """Check that the server's settings are durable and that the user can claim."""
         from zkfence_receivers import MySQLReceiver
+        from zkfence_receivers._mysql._definers import explain
 
         with self.open() as (receiver, where):
             assert isinstance(receiver, MySQLReceiver)
             found = StoreReport(where, {"version": receiver.check()})
             if outdated := ", ".join(receiver._outdated_routines()):
                 found.warnings.append(f"outdated: {outdated}. An administrator must run migrate(routines=True)")
+            if privileges := receiver._lacking_as_definer():
+                found.warnings.append(f"other users' writes fail: {explain(privileges)}")
             return found
+
+    def _has_no_marks(self, receiver: Any) -> bool:
+        from zkfence_receivers._mysql._floors import _run
+
+        query = "SELECT 1 FROM {0}.zkfence_resources WHERE resource <> %s LIMIT 1"
+        return not _run(receiver._sessions, query, RESOURCE).fetchall()

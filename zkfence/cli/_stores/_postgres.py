@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
-from typing import TYPE_CHECKING, Annotated, Final
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
+
+from zkfence_receivers._health import RESOURCE
 
 from .._options import Asserted
 from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, address_errors
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 
 _CONNECT_TIMEOUT: Final = 10  # seconds
 _NO_TABLES: Final = "schema {} has no zkfence tables: run the SQL from `zkfence receiver postgres migration`"
+_IS_USED: Final = "SELECT 1 FROM {marks} WHERE resource <> %s UNION ALL SELECT 1 FROM {floors} WHERE token > 0 LIMIT 1"
 _PUBLIC_ROUTINES: Final = """
     SELECT p.oid::regproc::text FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = %s AND proname IN ('bypass', 'fence') AND has_function_privilege('public', p.oid, 'EXECUTE')"""
@@ -78,12 +81,18 @@ class PostgresStore(StoreAdapter):
             tables = "SELECT 1 FROM pg_tables WHERE schemaname = %s AND tablename = 'marks'"
             if not connection.execute(tables, [schema]).fetchone():
                 found.problems.append(_NO_TABLES.format(schema))
+            else:
+                _report_renamed(connection, schema, found)
             for (name,) in connection.execute(_PUBLIC_ROUTINES, [schema]):
                 found.warnings.append(
                     f"PUBLIC may call {name}(), as after a restore without privileges. Grant EXECUTE to the roles that "
                     f"need it, then run REVOKE EXECUTE ON FUNCTION {name} FROM PUBLIC"
                 )
             return found
+
+    def _has_no_marks(self, receiver: Any) -> bool:
+        query = receiver._protocol.tables.statement("SELECT 1 FROM {marks} WHERE resource <> %s LIMIT 1", RESOURCE)
+        return not receiver._run(receiver._protocol.query("", query))
 
     @contextmanager
     def _connect(self) -> Iterator[psycopg.Connection]:
@@ -99,6 +108,26 @@ class PostgresStore(StoreAdapter):
                 yield connection
         except psycopg.Error as error:
             raise AddressError(f"{type(error).__name__}: {str(error).strip()}") from error
+
+
+def _report_renamed(connection: psycopg.Connection, schema: str, found: StoreReport) -> None:
+    """Report schemas that once had this name. Their replacement is a restored backup, or an empty store that an earlier
+    release's ``migrate()`` created. Once workers have used it, the two look alike.
+    """
+    from psycopg.errors import InsufficientPrivilege, UndefinedTable
+
+    from zkfence_receivers._postgres._schema import RENAMED, Tables
+
+    def is_used(name: str) -> bool | None:
+        with suppress(InsufficientPrivilege, UndefinedTable):
+            return bool(connection.execute(Tables(name).statement(_IS_USED).query, [RESOURCE]).fetchall())
+        return None
+
+    for (old,) in connection.execute(Tables(schema).statement(RENAMED).query, ()):
+        (found.problems if is_used(schema) is False and is_used(old) else found.warnings).append(
+            f"the schema {schema} was renamed to {old} and replaced. Unless the replacement is a restored backup, it "
+            f"accepts stale holders: drop it, and rename {old} back. Before you drop {old}, protect your tables again"
+        )
 
 
 def _where(connection: psycopg.Connection) -> str:

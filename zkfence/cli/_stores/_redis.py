@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Annotated
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
+
+from zkfence_receivers._health import RESOURCE
 
 from .._options import Json
 from .._output import Output
@@ -17,6 +20,8 @@ if TYPE_CHECKING:
     from redis.cluster import RedisCluster
 
     from zkfence_receivers._redis._admin import ServerReport
+
+_MAX_SCANNED_KEYS: Final = 1000
 
 Url = Annotated[
     str,
@@ -85,6 +90,20 @@ class RedisStore(StoreAdapter):
                     f"{name}: {text}" for text in survey.warnings(self.url.options.get("replicas", 0))
                 )
         return found
+
+    def _has_no_marks(self, receiver: Any) -> bool:
+        from redis import Redis, RedisError
+
+        client, start = receiver._client, f"{receiver.prefix}:{{"
+        with suppress(RedisError):
+            if isinstance(client, Redis):  # not a cluster
+                # Workers may run INFO but usually not SCAN. The test claim's mark accounts for one key.
+                database = f"db{client.get_connection_kwargs().get('db', 0)}"
+                if (count := client.info("keyspace").get(database, {}).get("keys", math.inf)) > _MAX_SCANNED_KEYS:
+                    return False
+                keys = [] if count == 1 else client.scan_iter("*}:mark", _MAX_SCANNED_KEYS)
+                return all(RESOURCE.encode() in key or not key.startswith(start.encode()) for key in keys)
+        return False
 
 
 def _format_survey(survey: ServerReport) -> str:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import warnings
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
+
+from zkfence_receivers._health import RESOURCE
 
 from ._store import StoreAdapter, StoreReport
 
@@ -31,6 +33,13 @@ class BucketStore(StoreAdapter):
             self._bucket, self._prefix = self.url.bucket_and_prefix()
         except ValueError as error:
             raise typer.BadParameter(str(error)) from None
+
+    def _has_no_marks(self, receiver: Any) -> bool:
+        from zkfence_receivers._object_store._errors import translated
+
+        with translated(""):
+            keys = (key for key, _ in receiver._connect().entries(f"{self._prefix}/.zkfence/"))
+            return all(f"/.zkfence/{RESOURCE}/" in key or "/.zkfence/.probe" in key for key in keys)
 
 
 class S3Store(BucketStore):

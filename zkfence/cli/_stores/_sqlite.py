@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
+
+from zkfence_receivers._health import RESOURCE
 
 from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, check_mount, not_found, scratch_dir
 
@@ -72,6 +74,10 @@ class SqliteStore(StoreAdapter):
         if not _has_wal_fix(sqlite3.sqlite_version_info):
             found.hints.append(_WAL_BUG_HINT.format(sqlite3.sqlite_version))
         return found
+
+    def _has_no_marks(self, receiver: Any) -> bool:
+        query = "SELECT 1 FROM zkfence_marks WHERE resource <> ? LIMIT 1"
+        return not receiver._read("", lambda connection, _: connection.execute(query, [RESOURCE]).fetchall())
 
     def _is_new(self) -> bool:
         """Return whether the file is a database without zkfence's tables. `open` reports a missing or invalid file."""

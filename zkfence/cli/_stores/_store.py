@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -116,6 +116,9 @@ class StoreAdapter(ABC):
                     check_health(receiver)
                     if self.protects:
                         _add_protected_tables(receiver, found)
+                    with suppress(ReceiverError):  # this is only information, and the user may lack a permission
+                        if self._has_no_marks(receiver) and not receiver._floors():
+                            found.facts["marks"] = "none: the store is new, or was emptied or restored without them"
             except ReceiverError as error:
                 found.problems.append(f"a test claim failed with {type(error).__name__}: {error}")
         return found
@@ -126,6 +129,10 @@ class StoreAdapter(ABC):
 
     def _open_for_test_claim(self) -> AbstractContextManager[OpenedStore]:
         return self.open(unchecked=True)
+
+    def _has_no_marks(self, receiver: Any) -> bool:
+        """Return whether a cheap query shows that the store has no marks, other than those of health checks."""
+        return False
 
     def describe_data(self, resource: str) -> str | None:
         """Describe the resource's data if the receiver cannot report its size, or return ``None``."""
