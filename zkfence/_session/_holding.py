@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from typing import Final, Protocol
 
+from zkfence_receivers._shared._fork import notice_fork
 from zkfence_receivers.words import Mode, Stamp, Stamps, Token, check_name
 
 from .._client._internals import was_stopped
@@ -149,6 +150,7 @@ class Holding:
 
     def add_loss_listener(self, listener: Callable[[], object]) -> None:
         """Call ``listener`` once when the lock is lost, or now if it is. It runs in any thread and must not block."""
+        notice_fork()
         with self.session.holdings_lock:
             if self.state is HoldingState.HELD:
                 if self._listeners is None:
