@@ -124,6 +124,39 @@ def test_only_non_main_threads_write_to_socket_directly(zk: zkfence.Client, monk
     in_thread(send_requests)
 
 
+def test_request_is_not_sent_twice_after_time_limit_in_sending_thread(
+    zk: zkfence.Client, zkfence_namespace: str
+) -> None:
+    class TimeLimitExceeded(BaseException):
+        pass
+
+    class InterruptedSocket:
+        """Python raises another thread's exception right after a system call, before its result is used."""
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(real, name)
+
+        def send(self, data: bytes) -> int:
+            sent = real.send(data)
+            if threading.current_thread() is not zk._connection._connection_routine:
+                buffered._sock = real
+                raise TimeLimitExceeded
+            return sent
+
+    zk.ensure_path(zkfence_namespace)
+    buffered, completed, states = zk._connection._socket, list[object](), list[str]()
+    real, buffered._sock = buffered._sock, InterruptedSocket()
+    zk.add_listener(states.append)
+
+    def write_until_interrupted() -> None:
+        with pytest.raises(TimeLimitExceeded):
+            eventually(lambda: completed.append(zk.set(zkfence_namespace, b"")), "the connection's thread was asleep")
+
+    in_thread(write_until_interrupted)
+    eventually(lambda: "CONNECTED" in states, "connected again")
+    assert zk.exists(zkfence_namespace).version <= len(completed) + 1
+
+
 def test_reconnect_resets_response_deadline(zk: zkfence.Client) -> None:
     states: list[str] = []
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import threading
 from collections.abc import Callable, Sequence
@@ -19,7 +20,7 @@ from zkfence._session import _driver
 from zkfence._session._holding import Holding
 from zkfence._session._kazoo import BatchResponse
 
-from .conftest import Faults, LockQueue, Nodes
+from .conftest import Background, Faults, LockQueue, Nodes
 
 
 def raise_once(function: Callable[..., Any], error: BaseException) -> Callable[..., Any]:
@@ -205,3 +206,21 @@ def test_interrupted_release_wakes_waiter_in_same_session(
         holder.release()
     waiting.grant.check()
     waiting.release()
+
+
+def test_time_limit_interrupts_waiting_thread(lock: FencedLock, other: FencedLock, nodes: Nodes, monkeypatch) -> None:
+    """Dramatiq enforces its time limit by setting an exception in the worker thread."""
+
+    class TimeLimitExceeded(BaseException):
+        pass
+
+    is_waiting, wait = threading.Event(), _driver.Driver._wait
+    monkeypatch.setattr(_driver.Driver, "_wait", lambda *arguments: (is_waiting.set(), wait(*arguments)))
+    with other as grant:
+        waiting = Background(lock.acquire)
+        eventually(lambda: is_waiting.is_set() and len(nodes.contenders("a")) == 2, "the thread waits for the lock")
+        thread, error = ctypes.c_ulong(waiting.thread.ident), ctypes.py_object(TimeLimitExceeded)
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, error)
+        with pytest.raises(TimeLimitExceeded):
+            waiting.result()
+        eventually(lambda: nodes.contenders("a") == [grant.path], "the waiter's node is deleted")

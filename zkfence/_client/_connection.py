@@ -152,20 +152,25 @@ class BatchingConnection(StoppableConnection):
         Return whether everything was sent. Nothing is sent from the main thread, where a signal handler can raise at
         any line. Nothing is sent over TLS either, because TLS sockets are not thread-safe.
         """
-        if threading.current_thread() is threading.main_thread() or not self._sending.acquire(blocking=False):
+        if threading.current_thread() is threading.main_thread() or self._sending.locked():
             return False
-        try:
+        with self._sending:  # unlike after acquire(), no exception can arrive before the block is entered
             sock = self._socket
             if not self._is_looping or not self._read_sock.sleeps or sock.is_tls:
                 return False
-            if self._enqueue(sock):
-                self._sent_at = self._sent_at or time.monotonic()
-            sock.flush()
-            return not self.client._queue and not sock.has_output
-        except (ConnectionDropped, SessionExpiredError, OSError):
-            return False  # the connection thread will hit the same error and handle it
-        finally:
-            self._sending.release()
+            try:
+                if self._enqueue(sock):
+                    self._sent_at = self._sent_at or time.monotonic()
+                sock.flush()
+                return not self.client._queue and not sock.has_output
+            except (ConnectionDropped, SessionExpiredError, OSError):
+                return False  # the connection thread will hit the same error and handle it
+            except BaseException:
+                # Another thread has set an exception in this one, as Dramatiq's time limit does. The buffer may still
+                # hold requests that were sent, and the server would apply them twice, so reconnect instead.
+                self.client._queue.appendleft((_CONNECTION_DROP, None))
+                self._read_sock.send(b"\0")
+                raise
 
     # --- replacement for kazoo's loop --------------------------------------------------------------------------------
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -136,7 +135,7 @@ def extend_lease(session: Session, session_id: int | None, batch: Batch, replies
 _log: Final = get_logger()
 # Seconds to wait for responses after a connection change. kazoo can drop a request queued just as the session expires.
 RESPONSE_GRACE_PERIOD: Final = 1.0
-_SIGNAL_POLL_INTERVAL: Final = 0.5  # seconds
+_INTERRUPT_POLL_INTERVAL: Final = 0.5  # seconds
 _LEAVE_BATCH: Final = 100
 _REJECTION_RETRY_DELAY: Final = 5.0  # seconds before retrying a deletion that ZooKeeper rejected
 
@@ -284,11 +283,12 @@ class Driver:
             self._wait(self._remaining)
 
     def _wait(self, timeout: Callable[[], float | None]) -> None:
-        """Wait for the next wakeup. Raises `DeadlinePassed`. The main thread waits in short intervals, because
-        Python defers the handler of a signal that arrives just before a blocking wait until that wait returns.
+        """Wait for the next wakeup. Raises `DeadlinePassed`.
+
+        It waits in short intervals, because Python defers two things until a blocking wait returns: the handler of a
+        signal that arrived just before it, and an exception that another thread sets, as Dramatiq's time limit does.
         """
-        is_main_thread = threading.current_thread() is threading.main_thread()
-        while not self._woken.wait(cap_timeout(timeout(), _SIGNAL_POLL_INTERVAL) if is_main_thread else timeout()):
+        while not self._woken.wait(cap_timeout(timeout(), _INTERRUPT_POLL_INTERVAL)):
             pass  # `timeout()` raises once the deadline has passed
 
     def _queue_timeout(self) -> float | None:
