@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import threading
 from collections.abc import Callable
 
 import pytest
@@ -83,6 +84,38 @@ def test_reconnect_follows_changed_dns_address(
         client.add_listener(states.append)
         address = zkfence_ensemble.hosts
     eventually(lambda: "CONNECTED" in states, "connected again")
+    assert client.client_id == session
+
+
+@pytest.mark.parametrize("hung", ["own.example", "unknown.example"])
+def test_reconnect_does_not_wait_for_hung_dns_lookup(
+    zkfence_ensemble: LocalEnsemble, connect: Callable[..., zkfence.Client], monkeypatch: pytest.MonkeyPatch, hung: str
+) -> None:
+    real_getaddrinfo, states, waiting = socket.getaddrinfo, list[str](), list[str]()
+    is_broken, is_repaired = threading.Event(), threading.Event()
+
+    def fake_getaddrinfo(host: str, *how: object, **more: object) -> object:
+        if host == hung and is_broken.is_set():
+            waiting.append(host)
+            is_repaired.wait()
+        if host == "unknown.example":
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return real_getaddrinfo("127.0.0.1", *how, **more)
+
+    monkeypatch.setattr(socket, "getaddrinfo", fake_getaddrinfo)
+    port = zkfence_ensemble.hosts.rpartition(":")[2]
+    hosts = ",".join(f"{name}.example:{port}" for name in ("own", "unknown"))
+    client = connect(hosts, session_timeout=30.0)
+    session = client.client_id
+    client.add_listener(states.append)
+    is_broken.set()
+    try:
+        for drops in (1, 2):
+            client._call(_CONNECTION_DROP, None)
+            eventually(lambda drops=drops: states.count("CONNECTED") == drops, "connected again")
+        eventually(lambda: waiting == [hung], "only one lookup of the name is pending")
+    finally:
+        is_repaired.set()
     assert client.client_id == session
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 import socket
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -23,6 +24,7 @@ _HOLDING_SHARE: Final = 1 / 12  # fraction of the session timeout; three attempt
 _HOLDING_MIN_TIMEOUT: Final = 0.5  # seconds
 _HANDSHAKE_FACTOR: Final = 3  # on a slow link, allow this multiple of the last handshake's duration
 _PROBE_TIMEOUT: Final = 1.0  # seconds for which the search for a writable server may delay reads
+_DNS_TIMEOUT: Final = 0.25  # seconds to wait for lookups before using the addresses from earlier ones
 
 
 class ServerAddress(NamedTuple):
@@ -56,6 +58,8 @@ class SearchingConnection(ConnectionHandler):
         self._timed_out: set[ServerAddress] = set()  # addresses that timed out since the last successful connection
         self.is_holding: Callable[[], bool] = lambda: False
         self._dns_cache: dict[tuple[str, int], list[ServerAddress]] = {}
+        self._dns_errors: dict[tuple[str, int], Exception] = {}
+        self._lookups: dict[tuple[str, int], threading.Thread] = {}
         self.failures: Final[dict[str, Exception]] = {}  # last error per server since the last connection
 
     def _expand_client_hosts(self) -> list[ServerAddress]:
@@ -75,19 +79,34 @@ class SearchingConnection(ConnectionHandler):
         return targets
 
     def _resolve(self) -> tuple[list[ServerAddress], list[tuple[str, int, Exception]]]:
-        """Return all addresses, and the host names that did not resolve. A container's name may resolve later."""
-        targets, unresolved = list[ServerAddress](), list[tuple[str, int, Exception]]()
-        for host, port in self.client.hosts:
-            try:
-                found = socket.getaddrinfo(self.pinned_ip or host, port, 0, 0, socket.IPPROTO_TCP)
-            except (OSError, UnicodeError) as error:
-                unresolved.append((host, port, error))
-                if isinstance(error, OSError) and error.errno == socket.EAI_AGAIN:  # DNS outage: use cached addresses
-                    targets += self._dns_cache.get((host, port), [])
-            else:
-                self._dns_cache[host, port] = [ServerAddress(host, str(addr[0]), int(addr[1])) for *_, addr in found]
-                targets += self._dns_cache[host, port]
-        return targets, unresolved
+        """Return all addresses, and the host names that did not resolve. A container's name may resolve later.
+
+        A lookup can take longer than the session timeout, and cannot be interrupted. Each one therefore runs in a
+        thread, and if any address is already known, the result of a slow one is left for a later call.
+        """
+        servers = [(host, port) for host, port in self.client.hosts]
+        deadline = time.monotonic() + _DNS_TIMEOUT if any(map(self._dns_cache.get, servers)) else None
+        for server in servers:
+            if server not in self._lookups or not self._lookups[server].is_alive():
+                try:
+                    self._lookups[server] = self.handler.spawn(self._look_up, *server)
+                except RuntimeError:  # no thread is available
+                    self._look_up(*server)
+        for lookup in filter(None, map(self._lookups.get, servers)):
+            lookup.join(None if deadline is None else max(deadline - time.monotonic(), 0))
+        targets = [target for server in servers for target in self._dns_cache.get(server, [])]
+        return targets, [(*server, error) for server in servers if (error := self._dns_errors.get(server))]
+
+    def _look_up(self, host: str, port: int) -> None:
+        try:
+            found = socket.getaddrinfo(self.pinned_ip or host, port, 0, 0, socket.IPPROTO_TCP)
+        except (OSError, UnicodeError) as error:
+            self._dns_errors[host, port] = error
+            if getattr(error, "errno", None) != socket.EAI_AGAIN:  # during a DNS outage, use the cached addresses
+                self._dns_cache.pop((host, port), None)
+        else:
+            self._dns_cache[host, port] = [ServerAddress(host, str(addr[0]), int(addr[1])) for *_, addr in found]
+            self._dns_errors.pop((host, port), None)
 
     def _connect_attempt(self, host: str, hostip: str, port: int, retry: KazooRetry) -> object:
         target, self._writable = self._writable or ServerAddress(host, hostip, port), None
