@@ -40,6 +40,7 @@ class LockTimeout(LockError, RetryableError):
 
     ``lock_name`` and ``timeout`` (seconds) are those of the call. ``holder`` is the first holder shortly before the
     timeout. It is ``None`` if the lookup did not finish in time, and with ``timeout=0``, which skips the lookup.
+    It is also ``None`` if the lock was free, but the session of a recently paused process was not confirmed in time.
     """
 
     holder: Contender | None = None

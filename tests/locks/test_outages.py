@@ -44,7 +44,7 @@ def test_acquire_times_out_during_outage_and_leaves_no_node(ensemble: LocalEnsem
         lock.acquire().release()
         ensemble.nodes[0].kill()
         eventually(lambda: not client.connected, "the client is disconnected")
-        assert isinstance(inquiry.timed_out(1.0), NoAnswer), "earlier responses do not hide the outage"
+        assert isinstance(inquiry.timed_out(1.0, "guid"), NoAnswer), "earlier responses do not hide the outage"
         with capture_events() as received, pytest.raises(NoAnswer):
             lock.acquire(timeout=0.02)
         assert [each.error for each in received if isinstance(each, GaveUp)] == [NoAnswer], (

@@ -44,6 +44,23 @@ def test_timeout_error_identifies_holder(
     assert not isinstance(error, NoAnswer)
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_timeout_on_free_lock_after_pause_does_not_name_caller_as_holder(
+    zk: zkfence.Client, zkfence_namespace: str, kind: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock = kind(zk, "a", namespace=zkfence_namespace)
+    monkeypatch.setattr(lock._session, "remaining", lambda: 1.0)  # the lease that is left after a long pause
+
+    def explains_the_wait() -> bool:  # retried, as the holder lookup can take over 0.2 s under load
+        eventually(lambda: not lock.contenders(), "the previous attempt has left the queue")
+        with pytest.raises(LockTimeout) as caught:
+            lock.acquire(timeout=0.2)
+        assert caught.value.holder is None
+        return "was free, but ZooKeeper did not confirm this client's session" in str(caught.value)
+
+    eventually(explains_the_wait, "the holder lookup finishes in time")
+
+
 def deny(*_: object) -> None:
     raise AccessDenied("no right to read")
 

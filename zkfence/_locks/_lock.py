@@ -130,7 +130,7 @@ class _Lock(LockBase):
                 except DeadlinePassed:
                     if lookup is None or timeout is None:
                         raise session.explain(NotConnected(NO_RESPONSE)) from None
-                    raise lookup.timed_out(timeout) from None
+                    raise lookup.timed_out(timeout, procedure.attempts[0].guid) from None
                 finally:
                     _acquiring.pop(driver, None)
                     self._finish(procedure)

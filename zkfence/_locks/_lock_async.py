@@ -135,7 +135,7 @@ class _Lock(LockBase):
                 except DeadlinePassed:
                     if lookup is None or timeout is None:
                         raise session.explain(NotConnected(NO_RESPONSE)) from None
-                    raise lookup.timed_out(timeout) from None
+                    raise lookup.timed_out(timeout, procedure.attempts[0].guid) from None
                 finally:
                     self._finish(procedure)
                 if granted is not None:  # do not await below, or a cancellation could leak the grant

@@ -15,6 +15,10 @@ from ._session import Session
 _log: Final = get_logger()
 _LEAD_TIME: Final = 1.0  # seconds before the deadline; an earlier lookup could return an outdated holder
 _RESPONSE_TIMEOUT: Final = 0.9  # seconds; the connection to a hung server takes much longer to fail
+_UNCONFIRMED: Final = (
+    "lock {!r} was free, but ZooKeeper did not confirm this client's session within {:g} s. That can take 4 s after "
+    "the process was paused or frozen; retry, or increase the timeout"
+)
 
 
 class _HolderQuery:
@@ -84,13 +88,17 @@ class HolderLookup:
             self._query = _HolderQuery.start(self._session, self._layout, self._lock_name)
         return remaining
 
-    def timed_out(self, timeout: float) -> LockTimeout:
-        """Return the error to raise at the deadline: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive."""
+    def timed_out(self, timeout: float, guid: str) -> LockTimeout:
+        """Return the error for the acquisition ``guid``: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive."""
         session, query = self._session, self._query
         if query is None:  # the wait never started, because ZooKeeper was unresponsive or the client was busy
             has_response, holder = session.last_write_at >= self.started_at, None
         else:
             has_response, holder = not query.is_overdue, query.holder
-        if has_response and session.ready:
+        if not (has_response and session.ready):
+            return session.explain(NoAnswer(self._lock_name, timeout))
+        if holder is None or holder.holder != guid:
             return LockTimeout(self._lock_name, timeout, holder)
-        return session.explain(NoAnswer(self._lock_name, timeout))
+        error = LockTimeout(self._lock_name, timeout)  # the caller was first in the queue, and waited for the lease
+        error.args = (_UNCONFIRMED.format(self._lock_name, timeout),)
+        return error
