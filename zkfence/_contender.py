@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from zkfence_receivers._shared._escapes import escaped
 from zkfence_receivers.words import Token
 
 
@@ -33,8 +34,8 @@ class Contender:
 
     @property
     def described(self) -> str:
-        """A description for use in messages."""
+        """A description for use in messages, with control characters escaped."""
         info = f" ({self.info})" if self.info else ""
         # A repair's node has no host or pid.
-        who = f"process {self.pid} on {self.host}{info}" if self.host else self.info
+        who = escaped(f"process {self.pid} on {self.host}{info}" if self.host else self.info)
         return f"{who}, token {self.token.dotted}" if self.token else who

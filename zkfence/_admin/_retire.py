@@ -151,6 +151,7 @@ def advice_for(client: KazooClient, namespace: str, lock_name: str, *, is_in_use
 def _tidy_command(client: KazooClient, namespace: str, pattern: str) -> str:
     hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in sorted(client.hosts))
     place = shlex.join(("--zk", hosts + (client.chroot or ""), "--namespace", namespace))
+    pattern = "".join(each if each.isprintable() else "?" for each in pattern)  # an escape would match nothing
     return f"zkfence locks tidy --idle 0 {place} -- {shlex.quote(pattern)}"
 
 

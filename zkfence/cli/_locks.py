@@ -145,7 +145,8 @@ def break_(
 
     Exit status: 0 on success; 1 on failure; 2 for invalid arguments.
     """
-    expect = require_expected(expect, f"`zkfence locks show {shlex.quote(lock)}` prints the holder's token")
+    argument = shlex.quote(lock) if lock.isprintable() else "LOCK"  # an escaped name would select another lock
+    expect = require_expected(expect, f"`zkfence locks show {argument}` prints the holder's token")
     output = Output(as_json)
     with zookeeper(config) as client:
         queue = contenders_of(client, lock)

@@ -10,6 +10,8 @@ from typing import Any, NoReturn
 
 import typer
 
+from zkfence_receivers._shared._escapes import escaped
+
 EXIT_FAILURE = 1
 
 
@@ -20,11 +22,13 @@ class Output:
         self._as_json = as_json
 
     def echo(self, line: str) -> None:
-        typer.echo(line, err=self._as_json)
+        """Print one line. Control characters, including newlines, are escaped."""
+        typer.echo(escaped(line), err=self._as_json)
 
     def print_json(self, fields: dict[str, Any]) -> None:
         if self._as_json:
-            typer.echo(json.dumps(fields, indent=2, ensure_ascii=False))
+            text = json.dumps(fields, indent=2, ensure_ascii=False)  # escapes only the control characters below space
+            typer.echo(re.sub("[^\n -~]", lambda m: m[0] if m[0].isprintable() else json.dumps(m[0])[1:-1], text))
 
 
 def confirm(yes: bool) -> None:
@@ -33,7 +37,7 @@ def confirm(yes: bool) -> None:
 
 
 def fail(reason: str) -> NoReturn:
-    typer.echo(reason, err=True)
+    typer.echo(escaped(reason, keep="\n\t"), err=True)  # drivers' messages can have several lines
     raise typer.Exit(EXIT_FAILURE)
 
 

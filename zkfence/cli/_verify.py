@@ -16,6 +16,7 @@ from rich.text import Text
 
 from zkfence.verify import History, HistoryError, Nodes, Operation, Report, Violation, check, read_history
 from zkfence_receivers import Token
+from zkfence_receivers._shared._escapes import escaped
 
 from ._output import mask_secrets
 
@@ -90,8 +91,8 @@ def show_violations(report: Report, violations: Sequence[Violation], console: Co
     """Print the first few ``violations`` of ``report``, each with a timeline of its evidence."""
     for number, violation in enumerate(violations[:_MAX_SHOWN], 1):
         console.print()
-        console.print(Text(f"{number}. {violation.invariant}: {violation.subject}", "bold red"))
-        console.print(f"   {violation.explanation}", markup=False)
+        console.print(Text(f"{number}. {violation.invariant}: {escaped(violation.subject)}", "bold red"))
+        console.print(f"   {escaped(violation.explanation)}", markup=False)
         console.print(render_timeline(violation.evidence, report.origins(violation)))
     if len(violations) > _MAX_SHOWN:
         console.print(f"… and {len(violations) - _MAX_SHOWN} more; use --json to list all of them")
@@ -127,7 +128,8 @@ def render_timeline(evidence: Sequence[Operation], origins: Sequence[Operation] 
     """Return a top-down timeline of the operations. ``origins`` are dimmed, because they are context, not evidence."""
     operations = sorted([*evidence, *origins], key=lambda each: each.invoked)
     lanes = _lanes(operations)
-    table = Table("ms", *(process for process, _ in lanes), box=SIMPLE_HEAD, padding=(0, 1), header_style="bold")
+    processes = (escaped(process) for process, _ in lanes)
+    table = Table("ms", *processes, box=SIMPLE_HEAD, padding=(0, 1), header_style="bold")
     table.columns[0].justify = "right"
     dimmed = set(map(id, origins))
     start = operations[0].invoked
@@ -160,7 +162,7 @@ def _cell(event: _Event, lane: Sequence[Operation], dimmed: Collection[int]) -> 
     for operation in lane:
         style = "dim" if id(operation) in dimmed else ""
         if operation is event.operation:
-            return Text(f"└ {_end_text(operation)}" if event.ends else f"┌ {_start_text(operation)}", style)
+            return Text(escaped(f"└ {_end_text(operation)}" if event.ends else f"┌ {_start_text(operation)}"), style)
         if operation.invoked <= event.time < operation.completed:
             return Text("│", style)
     return Text()
