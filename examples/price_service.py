@@ -13,7 +13,7 @@ app.add_exception_handler(ZkfenceError, answer_refusal)  # stale holders get HTT
 store = PostgresReceiver(os.environ["DATABASE_URL"])
 
 
-@app.put("/prices/{item}")
+@app.post("/prices/{item}")  # not PUT, which proxies may resend
 def set_price(item: int, price: Decimal, request: Request) -> None:
     prices = store.claim("prices", caller(request.headers))
     with prices.transaction() as connection:

@@ -12,7 +12,7 @@ def set_price(zk: zkfence.Client, service: str, item: int, price: int) -> None:
         stamp = grant.stamp("prices").to_headers()  # use a new stamp for each request
         url = f"{service}/prices/{item}?price={price}"
         # If there is no response, rerun the whole function.
-        response = urllib3.request("PUT", url, headers=stamp, retries=False)
+        response = urllib3.request("POST", url, headers=stamp, retries=False)
         if response.status != 200:
             raise RuntimeError(response.json()["detail"])
 

@@ -22,7 +22,7 @@ def test_price_is_updated_and_stale_request_is_rejected(
         late = grant.stamp("prices").to_headers()
     with price_service.store, serving(price_service.app) as service:
         set_price(zk, service, 7, 90)
-        response = urllib3.request("PUT", f"{service}/prices/7?price=80", headers=late)
+        response = urllib3.request("POST", f"{service}/prices/7?price=80", headers=late)
     assert (response.status, response.json()["title"]) == (412, "StaleToken")
     with psycopg.connect(database) as connection:
         assert connection.execute("SELECT price FROM prices").fetchall() == [(90,)]

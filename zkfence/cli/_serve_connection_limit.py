@@ -14,6 +14,7 @@ import typer
 
 from zkfence_receivers import StoreBusy
 from zkfence_receivers._http._gateway import refusal
+from zkfence_receivers._http._lingering import LingeringClose
 from zkfence_receivers._http._wire import HEALTH
 
 if TYPE_CHECKING:
@@ -71,11 +72,12 @@ class ConnectionLimiter:
         return TrackedProtocol
 
     def wrap_application(self, application: ASGIApp) -> ASGIApp:
+        busy = StoreBusy("", f"the gateway is at its limit of {self._max_connections} concurrent requests")
+        reject = LingeringClose(refusal(busy, Connection="close"))
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
             if len(self._connections) > self._max_connections and scope["path"] != HEALTH:
-                busy = StoreBusy("", f"the gateway is at its limit of {self._max_connections} concurrent requests")
-                await refusal(busy, Connection="close")(scope, receive, send)
+                await reject(scope, receive, send)
             else:
                 await application(scope, receive, send)
 

@@ -10,7 +10,10 @@ from ..words import CLAIMS, Action, OutcomeUnknown, ReceiverError, StoreFailed
 
 
 class NoResponse(Exception):
-    """The gateway did not respond, so the request may have been applied. A broken connection sets ``retryable``."""
+    """The gateway did not respond, so the request may have been applied.
+
+    ``retryable`` is set if the connection to the gateway broke, be it the client's or a proxy's.
+    """
 
     def __init__(self, reason: str, *, retryable: bool = False) -> None:
         super().__init__(reason)
@@ -31,7 +34,7 @@ def not_gateway(resource: str, response: BaseHTTPResponse) -> StoreFailed | NoRe
     what = f"{response.status} {response.reason}, which is not a gateway's response"
     if 400 <= response.status < 500 and response.status != 408:
         return StoreFailed(resource, f"{resource!r}: {what}. Check the URL and any proxy. Nothing was changed")
-    return NoResponse(what)
+    return NoResponse(what, retryable=response.status in (502, 504))
 
 
 def request_failed(request: Request, lost: NoResponse) -> ReceiverError:
@@ -41,5 +44,6 @@ def request_failed(request: Request, lost: NoResponse) -> ReceiverError:
 
 
 def read_failed(resource: str, lost: NoResponse) -> StoreFailed:
-    hint = ". If this persists, it may require TLS (https://) or a client certificate" if lost.retryable else ""
+    broken = isinstance(lost.__cause__, ProtocolError)
+    hint = ". If this persists, it may require TLS (https://) or a client certificate" if broken else ""
     return StoreFailed(resource, f"{resource!r}: the gateway did not respond; nothing was changed ({lost}){hint}")

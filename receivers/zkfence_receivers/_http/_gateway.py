@@ -15,10 +15,12 @@ from typing import Final
 from .._health import LOCK, RESOURCE, check_health
 from .._receiver import Receiver, Reply, Request
 from .._request_events import timed_request
+from .._shared._escapes import escaped
 from .._shared._secrets import Secret
 from ..words import Action, InvalidStamp, Stamp, StoreFailed, Token, ZkfenceError
 from ..words._admit import floor_of
 from ._endpoints import answer_refusal, check_lease
+from ._lingering import LingeringClose
 from ._wire import (
     CLAIMED,
     EXISTED,
@@ -29,6 +31,7 @@ from ._wire import (
     METHODS,
     NO,
     NO_STORE,
+    OLD_METHODS,
     PROBLEM,
     REJECTED,
     YES,
@@ -82,12 +85,13 @@ def gateway(
     """
     endpoints = _Endpoints(receiver, key, max_bytes, is_current)
     actions: dict[str, dict[str, Action]] = {}
-    for action, (method, path) in METHODS.items():
+    for action, (method, path) in [*METHODS.items(), *OLD_METHODS.items()]:
         actions.setdefault(path, {})[method] = action
     routes = [Route(path, partial(endpoints.perform, by), methods=list(by)) for path, by in actions.items()]
     routes += [Route(MARK, endpoints.mark), Route(HEALTH, endpoints.health)]
     application = Starlette(routes=routes, exception_handlers={ZkfenceError: _on_error, HTTPException: _on_http_error})
     application.router.redirect_slashes = False  # curl would treat a redirect as success
+    application.add_middleware(LingeringClose)
     return application
 
 
@@ -172,6 +176,7 @@ class _Endpoints:
 
     def _authorize(self, incoming: requests.Request) -> None:
         given = incoming.headers.get("Authorization", "").encode("latin-1")
+        given = given[:7].capitalize() + given[7:]  # "Bearer " is case-insensitive, unlike the key
         if self._authorization is not None and not hmac.compare_digest(given, self._authorization().encode()):
             raise HTTPException(401, "the gateway key is missing or wrong", {"WWW-Authenticate": "Bearer"})
 
@@ -210,11 +215,17 @@ def refusal(error: ZkfenceError, **headers: str) -> Response:
 async def _on_error(incoming: requests.Request, error: Exception) -> Response:
     assert isinstance(error, ZkfenceError)
     client = incoming.client.host if incoming.client else "a client"
-    _log.warning("%s %s from %s: %s: %s", incoming.method, incoming.url.path, client, type(error).__name__, error)
+    reason = escaped(f"{type(error).__name__}: {error}")
+    _log.warning("%s %s from %s: %s", incoming.method, incoming.url.path, client, reason)
     return await answer_refusal(incoming, error)
 
 
-async def _on_http_error(_: requests.Request, error: Exception) -> Response:
+async def _on_http_error(incoming: requests.Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
     fields = {"title": REJECTED, "status": error.status_code, "detail": error.detail}
+    if error.status_code == 404:
+        fields["detail"] = (
+            f"the gateway has no route {incoming.scope['path']!r}. Check the URL's path, and that any proxy removes "
+            "its own prefix (`zkfence docs gateway`). Nothing was changed"
+        )
     return _problem(fields, error.status_code, dict(error.headers or {}) | NO_STORE)

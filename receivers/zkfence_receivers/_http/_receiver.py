@@ -29,6 +29,7 @@ from ._wire import (
     LIMIT,
     MARK,
     METHODS,
+    OLD_METHODS,
     YES,
     authorization,
     query_for,
@@ -37,6 +38,8 @@ from ._wire import (
 )
 
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE})
+_SMALL_BODY: Final = 8192  # bytes that a proxy forwards in one piece, together with the headers
+_PROBES: Final = 8  # enough to reach each gateway behind one address, if a proxy takes them in turn
 
 
 class HttpReceiver(Receiver):
@@ -46,8 +49,9 @@ class HttpReceiver(Receiver):
     current secret. Pass an SSL context as ``tls`` for a private CA or a client certificate. ``timeout`` is the connect
     and read timeout, in seconds or as a duration such as ``"30s"``.
 
-    If the connection is lost, a write with a numbered stamp (as handles send) is retried once and applied at most once.
-    Marks cannot be reset through a gateway: run ``zkfence receiver reset-mark`` on the store.
+    If the connection is lost, or a proxy responds with 502 or 504, a write with a numbered stamp (as handles send) is
+    retried once and applied at most once. Marks cannot be reset through a gateway: run ``zkfence receiver
+    reset-mark`` on the store.
     """
 
     def __init__(
@@ -68,6 +72,7 @@ class HttpReceiver(Receiver):
         limit = None if timeout is None else seconds(timeout, "timeout")
         self._timeout = urllib3.Timeout(connect=limit, read=limit)
         self._max_bytes = super()._stream_limit()
+        self._all_upgraded = False  # whether every gateway at this address seems to accept changes as POST
         self._connect()
 
     def _stream_limit(self) -> int:
@@ -151,13 +156,29 @@ class HttpReceiver(Receiver):
         if request.claimed:
             headers[CLAIMED] = YES
         body = request.payload if request.action is Action.WRITE else None
-        response = self._send(*METHODS[request.action], request.resource, headers, body)
+        methods = METHODS if len(body or b"") <= _SMALL_BODY or self._accepts_large_post() else OLD_METHODS
+        response = self._send(*methods[request.action], request.resource, headers, body)
+        if methods is METHODS and request.action in OLD_METHODS and _is_rejection(response, 404, 405):
+            # A gateway of 0.4.0 or earlier lacks the route. It did nothing, and no proxy has sent the POST elsewhere.
+            self._all_upgraded = False
+            response = self._send(*OLD_METHODS[request.action], request.resource, headers, body)
         reply = read_reply(request.action, response.status, response.headers, response.data)
         if reply is None:
             raise read_problem(response.data, request.resource, request) or not_gateway(request.resource, response)
         if response.headers.get(LIMIT, "").isdecimal():
             self._max_bytes = int(response.headers[LIMIT])
         return reply
+
+    def _accepts_large_post(self) -> bool:
+        """Probe for old gateways, which reject a POST without reading its body.
+
+        A proxy that is still uploading would report their rejection as 502, and take them out of service. A GET of the
+        route for deletes does nothing: old gateways respond with 404, and new ones with 405.
+        """
+        if not self._all_upgraded:
+            probes = (self._send("GET", METHODS[Action.DELETE][1], RESOURCE, {}) for _ in range(_PROBES))
+            self._all_upgraded = not any(_is_rejection(response, 404) for response in probes)
+        return self._all_upgraded
 
     def _send(
         self, method: str, path: str, resource: str, headers: dict[str, str], body: bytes | None = None
@@ -178,6 +199,11 @@ class HttpReceiver(Receiver):
             )
         except HTTPError as error:
             raise translate(resource, error) from error
+
+
+def _is_rejection(response: urllib3.BaseHTTPResponse, *statuses: int) -> bool:
+    """Return whether a gateway, rather than a proxy, rejected the request with one of the ``statuses``."""
+    return response.status in statuses and read_problem(response.data, "") is not None
 
 
 def _split_url(url: str) -> tuple[str, str, int | None, str]:

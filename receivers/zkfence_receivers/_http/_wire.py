@@ -39,13 +39,16 @@ from ..words import (
 )
 from ..words._errors import ReadOnlyServer
 
+# Changes use POST, because proxies resend PUT and DELETE after a failure. The client would see only the second
+# response, although the first copy may have been applied, or may still be applied after later changes.
 METHODS: Final = {
     Action.READ: ("GET", "/data"),
-    Action.WRITE: ("PUT", "/data"),
-    Action.DELETE: ("DELETE", "/data"),
+    Action.WRITE: ("POST", "/data"),
+    Action.DELETE: ("POST", "/data/delete"),
     Action.CLAIM: ("POST", "/claim"),
     Action.ADOPT: ("POST", "/adopt"),
 }
+OLD_METHODS: Final = {Action.WRITE: ("PUT", "/data"), Action.DELETE: ("DELETE", "/data")}  # all that 0.4.0 has
 MAX_BYTES: Final = 64 * 2**20  # default limit for a request body
 MARK: Final = "/mark"
 HEALTH: Final = "/health"

@@ -28,7 +28,7 @@ from zkfence_receivers import (
     gateway,
 )
 
-from .tools.http_server import serving
+from .tools.http_server import routes_of, serving
 
 STAMP = {"Fencing-Token": "7", "Fencing-Lock": "n%2Fl", "Fencing-Holder": "guid-7"}
 Send = Callable[..., "Response"]
@@ -89,16 +89,21 @@ def test_stale_token_response_includes_mark(send: Send) -> None:
     assert send("GET", "/data?resource=report-7").body == b"new"
 
 
-def test_missing_data_is_distinct_from_empty_data(send: Send) -> None:
+@pytest.mark.parametrize(
+    ("write", "delete"),
+    [(("POST", "/data?resource=r"), ("POST", "/data/delete?resource=r")),
+     (("PUT", "/data?resource=r"), ("DELETE", "/data?resource=r"))],
+)  # fmt: skip
+def test_missing_data_is_distinct_from_empty_data(send: Send, write: tuple[str, str], delete: tuple[str, str]) -> None:
     assert send("GET", "/mark?resource=r").status == 404
     send("POST", "/claim?resource=r")
     assert send("GET", "/data?resource=r").status == 404
-    assert send("DELETE", "/data?resource=r").headers["Fencing-Existed"] == "no"
-    send("PUT", "/data?resource=r", b"")
+    assert send(*delete).headers["Fencing-Existed"] == "no"
+    send(*write, b"")
     empty = send("GET", "/data?resource=r")
     assert (empty.status, empty.body) == (200, b"")
     assert empty.headers["Cache-Control"] == "no-store"
-    assert send("DELETE", "/data?resource=r").headers["Fencing-Existed"] == "yes"
+    assert send(*delete).headers["Fencing-Existed"] == "yes"
     assert json.loads(send("GET", "/mark?resource=r").body)["written"] == "7"
 
 
@@ -137,7 +142,9 @@ def test_numbered_request_is_applied_once(send: Send) -> None:
         (404, "POST", "/claim/?resource=r", None, {}),
         (404, "PUT", "/data/r", b"x", {}),
         (405, "PATCH", "/data?resource=r", b"x", {}),
+        (405, "GET", "/data/delete?resource=r", None, {}),
         (413, "PUT", "/data?resource=r", b"x" * 1001, {}),
+        (413, "POST", "/data?resource=r", b"x" * 1001, {}),
     ],
 )
 def test_invalid_request_changes_nothing(
@@ -218,14 +225,22 @@ def test_truncated_upload_is_not_written(store: MemoryReceiver, length: str) -> 
 
 
 def test_key_is_required_except_for_health(store: MemoryReceiver) -> None:
-    with serving(gateway(store, key="s3cret")) as url:
+    with serving(application := gateway(store, key="s3cret")) as url:
         send = sender(url)
-        for authorization in ("", "Bearer", "Bearer s3cre", "Basic s3cret", "Bearer s3cret\xe9"):
-            for method, path in (("PUT", "/data"), ("GET", "/data"), ("POST", "/claim"), ("GET", "/mark")):
+        for authorization in ("", "Bearer", "Bearer s3cre", "Basic s3cret", "Bearer s3cret\xe9", "bearer S3CRET"):
+            for method, path in routes_of(application) - {("GET", "/health")}:
                 assert send(method, f"{path}?resource=r", b"", Authorization=authorization).status == 401
         assert send("GET", "/health").status == 204
         assert store.mark("r") is None
-        assert send("PUT", "/data?resource=r", b"x", Authorization="Bearer s3cret").status == 204
+        for scheme in ("Bearer", "bearer", "BEARER"):
+            assert send("PUT", "/data?resource=r", b"x", Authorization=f"{scheme} s3cret").status == 204
+
+
+def test_log_escapes_control_characters(send: Send, caplog: pytest.LogCaptureFixture) -> None:
+    send("POST", "/claim?resource=r", Fencing_Lock="%1B%5B2J%0Aid%2Fl")
+    assert send("POST", "/claim?resource=r").problem["title"] == "WrongNamespace"
+    (message,) = caplog.messages
+    assert message.isprintable()
 
 
 @pytest.mark.parametrize("key", ["", "two words", "schlüssel", "line\nbreak"])

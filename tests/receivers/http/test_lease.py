@@ -22,7 +22,7 @@ from zkfence_receivers import HttpReceiver, InvalidStamp, LeaseOver, MemoryRecei
 from zkfence_receivers.conformance import Grant, stamp
 from zkfence_receivers.endpoints import caller
 
-from .tools.http_server import serving
+from .tools.http_server import routes_of, serving
 
 IsCurrent = Callable[[Stamp], bool]
 
@@ -71,6 +71,26 @@ def test_write_after_lease_loss_is_rejected_even_without_newer_claim(
         assert store.mark("another") is None
         store.apply_stamped("r", b"late", late)  # without the lease check, the store accepts the late write
         grant.release()
+
+
+@pytest.mark.parametrize(
+    ("method", "path"), sorted(route for route in routes_of(gateway(MemoryReceiver())) if route[0] != "GET")
+)
+def test_every_route_that_changes_something_validates_the_lease(method: str, path: str) -> None:
+    store, holds = MemoryReceiver(), False
+    store.claim("r", Grant(7)).write(b"before")
+    mark = store.mark("r")
+    with serving(gateway(store, is_current=lambda _: holds)) as url:
+        send = functools.partial(
+            urllib3.request, method, f"{url}{path}?resource=r", body=b"", headers=stamp(8).to_headers(), retries=False
+        )
+        response = send()
+        assert response.status == 412
+        assert response.json()["title"] == "LeaseOver"
+        assert (store.mark("r"), store.size("r")) == (mark, len(b"before"))
+        holds = True
+        assert send().status == 204, "only the lease was wrong"
+        assert store.mark("r") != mark
 
 
 @pytest.mark.slow

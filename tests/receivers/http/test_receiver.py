@@ -139,7 +139,7 @@ class TestLostResponses:
 
     def test_numbered_request_is_retried_and_applied_once(self, handle: Handle, proxy: Proxy) -> None:
         handle.write(b"one")
-        proxy.lose_reply("DELETE /data")
+        proxy.lose_reply("POST /data/delete")
         assert handle.delete()
         proxy.lose_reply("two")
         handle.write(b"two")
@@ -208,7 +208,7 @@ def test_timeout_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
             while True:
                 with listener.accept()[0] as connection:
                     methods.append(connection.recv(1 << 16).partition(b" ")[0])
-    assert methods == [b"PUT", b"HEAD"]
+    assert methods == [b"POST", b"HEAD"]
 
 
 def test_connection_pool_is_lock_free(receiver: HttpReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -281,6 +281,13 @@ def test_invalid_url_error_hides_password(url: str) -> None:
     assert "cret" not in str(caught.value)
 
 
+def test_wrong_path_error_names_the_path(url: str) -> None:
+    with HttpReceiver(f"{url}/reports") as receiver:
+        for attempt in (lambda: receiver.claim("r", Grant(7)), lambda: receiver.apply_stamped("r", b"data", SENT)):
+            with pytest.raises(StoreFailed, match=r"no route '/reports/(claim|data)'. Check the URL"):
+                attempt()
+
+
 def test_invalid_key_error_does_not_leak_key() -> None:
     with pytest.raises(ValueError, match="whitespace") as caught:
         HttpReceiver("http://gateway", key="s3cret\n")
@@ -322,7 +329,7 @@ def test_tls_error_after_handshake_raises_outcome_unknown(tmp_path: Path) -> Non
 
     def respond(listener: socket.socket) -> None:
         with server.wrap_socket(listener.accept()[0], server_side=True) as client:
-            assert client.recv(1 << 16).startswith(b"DELETE ")
+            assert client.recv(1 << 16).startswith(b"POST /data/delete")
             os.write(client.fileno(), b"HTTP/1.1 502 Bad Gateway\r\n\r\n")  # write to the raw socket, bypassing TLS
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as threads:

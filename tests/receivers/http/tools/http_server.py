@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any
 import uvicorn
 
 if TYPE_CHECKING:
+    from starlette.applications import Starlette
     from starlette.types import ASGIApp
+
+
+def routes_of(application: Starlette) -> set[tuple[str, str]]:
+    """Return the method and path of every route, so that a test also covers the routes that are added later."""
+    routes: list[Any] = application.routes
+    return {(method, route.path) for route in routes for method in route.methods - {"HEAD"}}
 
 
 @contextmanager
