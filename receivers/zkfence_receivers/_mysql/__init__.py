@@ -11,6 +11,7 @@
 - ``_orm_connection``: runs a block on a SQLAlchemy or Django connection.
 - ``_routines``: the stored procedures, which fence any client and guard protected tables.
 - ``_protected_tables``: creates, removes and lists the triggers of protected tables.
+- ``_definers``: verifies the account that routines and triggers run as.
 - ``_upgrade``: installs and upgrades the routines, and detects lost tables.
 - ``_maintenance``: takes exclusive locks without stalling workers.
 - ``_tables``, ``_outbox_table``: tables and SQL statements.

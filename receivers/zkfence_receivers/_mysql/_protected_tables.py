@@ -16,6 +16,7 @@ from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import ProtectedTable, Template
 from ..words import StoreFailed
 from ._connections import MySQLSession, MySQLSessionPool
+from ._definers import explain, lacking, lacking_as_definer
 from ._errors import code_of
 from ._maintenance import escaped
 from ._routines import CALL_GUARD, UNSUITABLE_TABLE
@@ -66,7 +67,12 @@ def protect(sessions: MySQLSessionPool, table: str, resource: str, audit: bool) 
     for other, triggers in protected.items():
         if existing and other != table and _prefix(other, triggers) == _prefix(table, existing):
             raise ValueError(f"{table!r} and {other!r} have copies of the same triggers. Drop or unprotect the old one")
-    _run(sessions, _protect_statements(table, resource, audit, existing))
+    statements = _protect_statements(table, resource, audit, existing)
+    needs = {"EXECUTE": ["zkfence_guard"], "SELECT": [_quoted(table)] if Template.parse(resource).columns else []}
+    with admin_session(sessions) as session:
+        if (privileges := lacking(session, table, needs)) and not lacking_as_definer(session):
+            raise StoreFailed("", f"nothing was changed, because writes to {table!r} would fail: {explain(privileges)}")
+    _run(sessions, statements)
     for child, parent in _names(sessions, _CASCADES):
         if child == table and parent != table and parent not in protected:
             warnings.warn(

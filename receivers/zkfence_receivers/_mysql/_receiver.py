@@ -17,6 +17,7 @@ from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _floors, _protected_tables, _routines, _tables, _upgrade
 from ._connections import DEFAULT_ISOLATION, Connect, Connection, MySQLSessionPool
+from ._definers import check_definers, lacking_as_definer
 from ._protected_tables import admin_session
 from ._protocol import MySQLProtocol
 from ._settings import MySQLSettings
@@ -106,15 +107,17 @@ class MySQLReceiver(Receiver):
 
         ``routines=True`` is an administrator's step: it needs CREATE ROUTINE and the privileges of `protect`, and the
         routines run with that user's privileges. It also upgrades older routines, while workers run, and keeps their
-        grants; see ``zkfence docs mysql``. Raises `StoreFailed` if it finds lost marks, floors or definers.
+        grants; see ``zkfence docs mysql``. If the routines could not run as this user, it warns and keeps the older
+        ones. Raises `StoreFailed` if that would stop a store without routines, or on lost marks, floors or definers.
         """
         with admin_session(self._sessions) as session:
             _upgrade.check_tables(session)
+            routines = routines and _upgrade.may_install(session)
         self._requests.migrate()
         if routines:
             with admin_session(self._sessions) as session:
                 _upgrade.install(session)
-                _upgrade.check_definers(session)
+                check_definers(session)
 
     def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
         """Make the database reject changes to ``table`` unless the transaction has passed the fence for the row.
@@ -124,9 +127,9 @@ class MySQLReceiver(Receiver):
         without an unprotected interval. Triggers do not see TRUNCATE or foreign key cascades; see
         ``zkfence docs protected-tables``.
 
-        Run ``migrate(routines=True)`` first. The user needs TRIGGER on the table, and with binary logging also SUPER or
-        ``log_bin_trust_function_creators``. Raises ValueError if the table or template is unsuitable, and `StoreFailed`
-        for other failures.
+        Run ``migrate(routines=True)`` first. The user needs TRIGGER and SELECT on the table, which on MariaDB must not
+        come from a role, and with binary logging also SUPER or ``log_bin_trust_function_creators``. Raises ValueError
+        if the table or template is unsuitable, and `StoreFailed` for other failures.
         """
         _protected_tables.protect(self._sessions, table, resource, audit)
 
@@ -222,11 +225,16 @@ class MySQLReceiver(Receiver):
         with admin_session(self._sessions) as session:
             _upgrade.check_tables(session)
             _upgrade.check_storage(session)
+            check_definers(session)
         _floors.check_enforced(self._sessions, self._requests._settings)
 
     def _outdated_routines(self) -> list[str]:
         with admin_session(self._sessions) as session:
             return _upgrade.outdated(session)
+
+    def _lacking_as_definer(self) -> list[str]:
+        with admin_session(self._sessions) as session:
+            return lacking_as_definer(session)
 
     def _check_retirement(self, *, all_upgraded: bool) -> None:
         self.check()
@@ -297,9 +305,9 @@ class MySQLHandle(Handle):
         The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. A
         worker that has lost its lock by then gets `StaleToken` or ``LockLost``, with the driver's error as the cause.
 
-        Your tables must use InnoDB, because other engines do not roll back. The connection and its cursors raise
-        the driver's ``InterfaceError`` after the block. Later blocks reuse the server session, including state that
-        your SQL has set, except the role.
+        Your tables must use InnoDB, because other engines do not roll back. After the block, the connection's
+        ``commit()`` and ``rollback()`` do nothing, and statements raise `ReceiverError`. Later blocks reuse the server
+        session, including state that your SQL has set, except the role.
 
         ``session`` is a SQLAlchemy ``Session`` or ``Connection`` (``mysql+pymysql`` or ``mysql+mysqldb``), or a Django
         database connection. Its transaction is fenced and committed, and any error discards its pending changes. See

@@ -16,7 +16,8 @@ from pymysql.constants import ER
 from ..words import StoreFailed
 from . import _floors, _routines, _tables
 from ._connections import MySQLSession
-from ._errors import DEFINER, LOCK_WAIT_TIMEOUT, code_of
+from ._definers import DENIED, explain, is_definer, lacking_for_routines
+from ._errors import LOCK_WAIT_TIMEOUT, code_of
 from ._maintenance import escaped, run_with_short_waits
 from ._settings import text_of
 
@@ -31,7 +32,6 @@ WHERE trigger_schema = DATABASE() AND action_statement IS NOT NULL -- hidden wit
 _GRANTS: Final = """
 SELECT user, host, proc_priv FROM mysql.procs_priv WHERE db = DATABASE() AND routine_name = %s
     AND routine_type = 'PROCEDURE' AND proc_priv <> '' AND @@automatic_sp_privileges"""
-_DENIED: Final = (ER.DBACCESS_DENIED_ERROR, ER.TABLEACCESS_DENIED_ERROR, ER.PROCACCESS_DENIED_ERROR)
 _MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
 # If a key exists, its value was created before it. A dump has the tables in name order, each with its triggers.
 _REQUIRES: Final = {
@@ -47,7 +47,8 @@ WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|
 _MISPLACED: Final = """
 SELECT HEX(event_object_table) FROM information_schema.triggers WHERE trigger_schema = DATABASE()
     AND trigger_name REGEXP '^zkfence_floor_(insert|update|delete)$' AND event_object_table <> 'zkfence_resources'"""
-_FIRE_TRIGGERS: Final = _tables.ENSURE_ROW.replace("(%s)", ", ".join(["(CONCAT('zkfence-', CONNECTION_ID()))"] * 2))
+_HAS_TABLE: Final = "SHOW TABLES LIKE 'zkfence_resources'"
+_ANY_MARK: Final = "SELECT 1 FROM {0}.zkfence_resources LIMIT 1"
 
 
 def outdated(session: MySQLSession) -> list[str]:
@@ -84,17 +85,24 @@ def check_storage(session: MySQLSession) -> None:
         raise StoreFailed("", f"{table} must be a plain InnoDB table. Run ALTER TABLE {table} {repair}")
 
 
-def check_definers(session: MySQLSession) -> None:
-    """Raise `StoreFailed` if the triggers or routines are denied access. The caller's own privileges do not matter."""
-    caller = text_of(session.run("SELECT CURRENT_USER()").fetchall()[0][0]).rpartition("@")[0]
-    for probe in (_FIRE_TRIGGERS, "CALL zkfence_end()", _routines.CALL_GUARD):
-        try:
-            session.run("START TRANSACTION")
-            session.run(probe)
-        except pymysql.Error as error:  # MariaDB reports a missing definer as 1045 to most users
-            if code_of(error) in (1045, 1449) or (code_of(error) in _DENIED and f"'{caller}'@" not in error.args[1]):
-                raise StoreFailed("", f"the routines or triggers cannot run. {DEFINER} ({error})") from error
-        session.run("ROLLBACK")
+def may_install(session: MySQLSession) -> bool:
+    """Return whether `install` can make this user a definer without stopping workers. May close the session.
+
+    Outdated routines still work, so keeping them is only a warning. A first installation raises `StoreFailed` instead,
+    unless the store is unused: its workers may be this same user, or the grants may follow once the tables exist.
+    """
+    old, installed = outdated(session), _installed(session)
+    complete = not old and all(head[2] in installed for each in STATEMENTS if (head := _HEAD.match(each)))
+    if complete or is_definer(session):
+        return True
+    used = session.run(_HAS_TABLE).fetchall() and (_probe(session, _tables.TABLE) or session.run(_ANY_MARK).fetchall())
+    if not (privileges := lacking_for_routines(session, creating="zkfence_check_floor" not in installed)):
+        return True
+    if used and not old:
+        raise StoreFailed("", f"nothing was changed, because workers' writes would fail: {explain(privileges)}")
+    outcome = "the outdated routines were kept, because workers' writes would" if old else "other users' writes will"
+    warnings.warn(f"{outcome} fail: {explain(privileges)}", stacklevel=3)
+    return not old
 
 
 def install(session: MySQLSession) -> None:
@@ -124,7 +132,7 @@ def _replace(session: MySQLSession, kind: str, name: str, statement: str, versio
     try:
         _copy_grants(session, name, name)  # only tests the privileges
     except pymysql.Error as error:
-        if version is None or code_of(error) not in _DENIED:
+        if version is None or code_of(error) not in DENIED:
             raise
         advice = "Run migrate(routines=True) as a user with SELECT on mysql.procs_priv and GRANT OPTION"
         warnings.warn(f"{name} is outdated, and was not upgraded. {advice} ({error})", stacklevel=1)

@@ -1,0 +1,104 @@
+"""Verifies the definer: the account that created a routine or trigger, and with whose privileges it runs for workers.
+
+MariaDB applies none of a definer's roles, and MySQL only those that a login activates. If the caller is the definer,
+however, MariaDB keeps the session's role. So a trial call proves nothing, and the probes switch roles instead. It also
+means that an account whose privileges come from a role works as a definer, as long as it is the only one that writes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import pymysql
+from pymysql.constants import ER
+
+from ..words import StoreFailed
+from ._connections import MySQLSession
+from ._errors import DEFINER, code_of
+from ._maintenance import escaped
+from ._routines import CALL_GUARD
+from ._settings import text_of
+from ._tables import ENSURE_ROW, TABLE
+
+DENIED: Final = (ER.DBACCESS_DENIED_ERROR, ER.TABLEACCESS_DENIED_ERROR, ER.PROCACCESS_DENIED_ERROR)
+_NEEDS: Final = {
+    "SELECT": [f"zkfence_{one}" for one in ("resources", "retirements", "bypass_words", "floors")],
+    "INSERT": [f"zkfence_{one}" for one in ("resources", "retirements", "bypass_words", "bypasses", "unfenced_writes")],
+    "UPDATE": ["zkfence_resources", "zkfence_retirements"],
+}
+# These always fail, so they change nothing. The server checks privileges before it resolves any name or argument.
+_PROBES: Final = {
+    "SELECT": "SELECT zkfence_missing FROM {}",
+    "INSERT": "INSERT INTO {} (zkfence_missing) VALUES (0)",
+    "UPDATE": "UPDATE {} SET zkfence_missing = 0",
+    "EXECUTE": "CALL {}()",
+}
+# Only DDL could probe TRIGGER. Without a role, CREATE TRIGGER itself checks the definer's privilege.
+_TRIGGER_IS_FROM_ROLE: Final = """
+SELECT FALSE /*M! OR CURRENT_ROLE() IS NOT NULL AND NOT EXISTS (SELECT 1 FROM (
+    SELECT grantee, privilege_type FROM information_schema.user_privileges
+    UNION SELECT grantee, privilege_type FROM information_schema.schema_privileges WHERE DATABASE() LIKE table_schema
+    UNION SELECT grantee, privilege_type FROM information_schema.table_privileges
+        WHERE table_schema = DATABASE() AND table_name = CONVERT(%s USING utf8mb4)
+) AS granted WHERE privilege_type = 'TRIGGER' AND REPLACE(grantee, '''', '') = CURRENT_USER()) */"""
+_ROLES: Final = "SELECT COALESCE(/*!80000 IF(@@activate_all_roles_on_login, 'ALL', 'DEFAULT'), */ 'NONE')"
+_IS_DEFINER: Final = """
+SELECT 1 FROM information_schema.routines
+WHERE routine_schema = DATABASE() AND routine_name = 'zkfence_guard' AND definer = CURRENT_USER()"""
+_FIRE_TRIGGERS: Final = ENSURE_ROW.replace("(%s)", ", ".join(["(CONCAT('zkfence-', CONNECTION_ID()))"] * 2))
+
+
+def lacking(session: MySQLSession, table: str, needs: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the privileges that this user would lack as the definer of triggers on ``table``. Closes the session.
+
+    ``needs`` maps privileges to the quoted names of tables or procedures.
+    """
+    found = ["TRIGGER"] if int(session.run(_TRIGGER_IS_FROM_ROLE, table.encode()).fetchall()[0][0]) else []
+    with contextlib.closing(session):  # no request may reuse it with other roles
+        session.run(f"SET ROLE {text_of(session.run(_ROLES).fetchall()[0][0])}")
+        return found + [each for each, names in needs.items() if any(_is_denied(session, each, one) for one in names)]
+
+
+def lacking_for_routines(session: MySQLSession, *, creating: bool = False) -> list[str]:
+    """The server grants EXECUTE to a routine's creator, unless a role already provides it."""
+    will_be_granted = creating and _is_denied(session, "EXECUTE", "zkfence_check_floor")
+    return lacking(session, TABLE, _NEEDS | ({} if will_be_granted else {"EXECUTE": ["zkfence_check_floor"]}))
+
+
+def explain(privileges: Sequence[str]) -> str:
+    return (
+        "routines and triggers run as the user who created them, without MariaDB's roles, and this user lacks "
+        f"{', '.join(privileges)}. Grant that on the database directly to this user"
+    )
+
+
+def is_definer(session: MySQLSession) -> bool:
+    return bool(session.run_first(_IS_DEFINER).fetchall())
+
+
+def lacking_as_definer(session: MySQLSession) -> list[str]:
+    """Return `lacking_for_routines` if this user is already their definer. Then at most this user can write."""
+    return lacking_for_routines(session) if is_definer(session) else []
+
+
+def check_definers(session: MySQLSession) -> None:
+    """Raise `StoreFailed` if the triggers or routines are denied access. The caller's own privileges do not matter."""
+    caller = text_of(session.run("SELECT CURRENT_USER()").fetchall()[0][0]).rpartition("@")[0]
+    for probe in (_FIRE_TRIGGERS, "CALL zkfence_end()", CALL_GUARD):
+        try:
+            session.run("START TRANSACTION")
+            session.run(probe)
+        except pymysql.Error as error:  # MariaDB reports a missing definer as 1045 to most users
+            if code_of(error) in (1045, 1449) or (code_of(error) in DENIED and f"'{caller}'@" not in error.args[1]):
+                raise StoreFailed("", f"the routines or triggers cannot run. {DEFINER} ({error})") from error
+        session.run("ROLLBACK")
+
+
+def _is_denied(session: MySQLSession, privilege: str, name: str) -> bool:
+    try:
+        session.run(escaped(_PROBES[privilege].format(name)))
+    except pymysql.Error as error:
+        return code_of(error) in DENIED
+    return False
