@@ -20,7 +20,10 @@ from ._steps import Row, Statement
 MARK_FORMAT: Final = 1
 _NAMES: Final = ("marks", "data", "resets", "outbox", "floors", "write_next")
 
-# Selects a message for each change that loses marks. A function's source keeps the schema's name from before a rename.
+# Selects the schemas that once had this name. A function's source keeps the schema's name from before a rename.
+RENAMED: Final = """SELECT nspname FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
+        WHERE nspname <> {name} AND proname = 'write_next' AND strpos(prosrc, 'UPDATE ' || {marks_literal}) > 0"""
+# Selects a message for each change that loses marks. A renamed schema is not one if a backup has taken its place.
 HAZARDS: Final = """
     SELECT concat('the table ', c.oid::regclass, ' is unlogged, so a crash or failover empties it. If one has ',
         'happened, restore a backup. Otherwise run ALTER TABLE ', c.oid::regclass, ' SET LOGGED') AS hazard
@@ -34,8 +37,10 @@ HAZARDS: Final = """
         AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique)
     UNION ALL SELECT concat('the schema ', {name}, ' was renamed to ', nspname, '. Rename it back, because an empty ',
         'one would accept stale holders. To keep the new name, pass it as the schema everywhere, and migrate there')
-    FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
-    WHERE nspname <> {name} AND proname = 'write_next' AND strpos(prosrc, 'UPDATE ' || {marks_literal}) > 0"""
+    FROM (<renamed>) AS renamed
+    WHERE NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = {name} AND tablename = 'marks')""".replace(
+    "<renamed>", RENAMED
+)
 
 _MIGRATION: Final = """\
 -- zkfence: marks, data and the reset log. This migration is idempotent. It is a single statement, so it is atomic both

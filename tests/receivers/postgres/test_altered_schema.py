@@ -10,9 +10,9 @@ import pytest
 from zkfence_receivers import PostgresReceiver, ReceiverError, StaleToken, StoreFailed, UnsafeStore
 from zkfence_receivers._health import check_health
 
-from .test_moves import assert_rejects_stale_stamps, check, fill
+from .test_moves import add_rows_of_earlier_release, assert_rejects_stale_stamps, check, fill
 from .tools.bench import Bench
-from .tools.guard import fence, rejected, stamp
+from .tools.guard import fence, rejected, run_tool, stamp
 
 
 def test_fence_rejects_session_that_skips_triggers(bench: Bench) -> None:
@@ -42,6 +42,39 @@ def test_migration_does_not_replace_renamed_schema(bench: Bench, keep_name: bool
         bench.sql(f"ALTER SCHEMA {moved} RENAME TO {{}}")
     store.migrate()
     assert_rejects_stale_stamps(store)
+
+
+def test_renamed_schema_can_stay_beside_a_restored_one(bench: Bench) -> None:
+    store, table = bench.open(), f"public.{bench.schema}"
+    fill(store)
+    bench.sql(f"CREATE TABLE {table} (n integer)")
+    store.protect(table, resource="kept")
+    dump = run_tool("pg_dump", "--schema", bench.schema, bench.server.dsn).stdout
+    bench.sql("ALTER SCHEMA {} RENAME TO {}_old")
+    assert run_tool("psql", "--no-psqlrc", bench.server.dsn, script=dump).stderr == ""
+    store.migrate()
+    store._check_retirement(all_upgraded=False)
+    assert_rejects_stale_stamps(store)
+    found = check(bench)
+    assert (found["problems"], "protect your tables again" in str(found["warnings"])) == ([], True)
+
+    store.protect(table, resource="kept")
+    bench.sql("DROP SCHEMA {}_old CASCADE")
+    with rejected("ZK001"):
+        bench.sql(f"INSERT INTO {table} VALUES (1)")
+    bench.sql(f"DROP TABLE {table}")
+
+
+@pytest.mark.slow
+def test_check_fails_if_an_empty_store_has_replaced_the_renamed_schema(bench: Bench) -> None:
+    fill(bench.open())
+    bench.sql("ALTER SCHEMA {} RENAME TO {}_old; CREATE SCHEMA {}")
+    with pytest.raises(StoreFailed, match="Rename it back"):
+        bench.open().migrate()
+    bench.sql("CREATE TABLE {}.marks (LIKE {}_old.marks INCLUDING ALL)")
+    bench.open().migrate()
+    add_rows_of_earlier_release(bench)
+    assert f"rename {bench.schema}_old back" in check(bench)["problems"][0]
 
 
 @pytest.mark.parametrize("table", ["marks", "data", "floors"])
