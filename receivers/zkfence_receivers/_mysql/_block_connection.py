@@ -7,13 +7,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Self
 
+from .._sql._after_commit import used_after_block
+
 _LOCAL: Final = frozenset({"escape", "literal", "fileno", "thread_id"})  # these send nothing
 # Cleanup still succeeds after the block. mysqlclient's cursors call next_result() until it returns -1 when they close.
-_CLEANUP: Final = {"close": None, "next_result": -1}
-_ENDED: Final = (
-    "the transaction() block of this connection has ended, and nothing was sent. Wait for the block's threads before "
-    "leaving it, or open another block"
-)
+_CLEANUP: Final = {"close": None, "commit": None, "rollback": None, "next_result": -1}
 
 
 class BlockConnection:
@@ -61,5 +59,5 @@ class BlockConnection:
             if not self._ended:
                 return method(*arguments, **options)
         if name not in _CLEANUP:
-            raise self._driver.InterfaceError(0, _ENDED)
+            raise used_after_block()
         return _CLEANUP[name]

@@ -321,8 +321,8 @@ class PostgresHandle(Handle):
         psycopg errors at commit, such as a deferred constraint or a serialization failure. Savepoints
         (``conn.transaction()``) are supported. An explicit COMMIT or ROLLBACK leads to `TransactionEnded`, and later
         writes are rejected. If the block raises after a commit, a zkfence or driver error becomes `TransactionEnded`,
-        and any other exception gets a note. The connection object is unusable after the block, unless it is the single
-        connection that you passed.
+        and any other exception gets a note. After the block, the connection's ``commit()`` and ``rollback()`` do
+        nothing, and statements raise `ReceiverError`, unless it is the single connection that you passed.
 
         If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
         applied, and `OutcomeUnknown` if the outcome cannot be determined.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Generator
 from contextvars import ContextVar
@@ -12,6 +13,7 @@ from weakref import WeakSet
 
 import psycopg
 
+from .._sql._after_commit import used_after_block
 from .._sql._open_blocks import unwrapped
 from ._settings import PostgresSettings
 from ._steps import AsyncConnection, Connection, Row, Send, Statement, begin_mode
@@ -107,12 +109,17 @@ def block_mode(lent: Connection | AsyncConnection, connection: object) -> Genera
 
 @cache
 def _ended(kind: type) -> type:
-    """Return a subclass that performs no I/O, all of which passes through ``wait``. Fetched results stay readable."""
+    """Return a subclass that performs no I/O, all of which passes through ``wait``. Fetched results stay readable.
 
-    def wait(*arguments: object, **options: object) -> NoReturn:
-        raise psycopg.OperationalError(
-            "the connection is closed, because its transaction() block has ended. Wait for all tasks and threads that "
-            "use the connection before leaving the block, for example with asyncio.TaskGroup"
-        )
+    Programs call ``commit()`` and ``rollback()`` out of habit, so those do nothing, as on any idle connection.
+    """
 
-    return type(f"Ended{kind.__name__}", (kind,), {"closed": True, "wait": wait, "__slots__": ()})
+    def reject(*arguments: object, **options: object) -> NoReturn:
+        raise used_after_block()
+
+    def ignore(self: object) -> object:
+        return asyncio.sleep(0) if isinstance(self, psycopg.AsyncConnection) else None
+
+    # If the session has been closed since, _check_connection_ok would raise OperationalError before any I/O.
+    methods = {"wait": reject, "_check_connection_ok": reject, "commit": ignore, "rollback": ignore}
+    return type(f"Ended{kind.__name__}", (kind,), {"closed": True, "__slots__": (), **methods})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 from typing import Final
 
-from ..words import TransactionEnded, ZkfenceError
+from ..words import ReceiverError, TransactionEnded, ZkfenceError
 
 _DATABASE_MODULES: Final = tuple(
     f"{name}."
@@ -29,6 +29,17 @@ def note_interrupted_commit(error: BaseException, resource: str) -> None:
     """Add a note if ``error``, raised while a block was committing, is a cancellation or comes from a signal."""
     if not (_reports_outcome(error) or isinstance(error, TypeError)):
         error.add_note(f"{resource!r}: the block was interrupted while committing, so it may have been committed")
+
+
+def used_after_block() -> ReceiverError:
+    """Return the error for a statement on the connection of a block that has ended. It is not a driver's error, because
+    programs take those for a rollback and retry, while the block may have committed.
+    """
+    return ReceiverError(
+        "",
+        "nothing was sent, because this connection's transaction() block has ended. Move the statement into the block. "
+        "Wait for all tasks and threads that use the connection before leaving it, for example with asyncio.TaskGroup",
+    )
 
 
 def _reports_outcome(error: BaseException) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
-from zkfence_receivers import Outbox, StoreFailed
+from zkfence_receivers import Outbox, ReceiverError, RetryableError, StoreFailed
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import add, mysqlclient
@@ -34,9 +34,13 @@ def test_ended_block_cannot_affect_next_block(bench, connect, fails):
         assert new.thread_id() == number
         assert cursor.fetchone() == (5,)
         add(new, 2)
-        for late in (lambda: add(old, 1), lambda: cursor.execute(insert), lambda: query(insert), old.rollback):
-            with pytest.raises(new.InterfaceError, match="has ended"):
+        for late in (lambda: add(old, 1), lambda: cursor.execute(insert), lambda: query(insert)):
+            with pytest.raises(ReceiverError, match="has ended") as raised:
                 late()
+            assert not isinstance(raised.value, RetryableError | new.Error)
+        old.commit()
+        assert bench.numbers == []
+        old.rollback()
         cursor.close()
         old.close()
         assert (bool(old.open), bool(new.open)) == (False, True)

@@ -6,7 +6,7 @@ import sqlite3
 
 import pytest
 
-from zkfence_receivers import Outbox, SqliteReceiver, StaleToken, TransactionEnded
+from zkfence_receivers import Outbox, ReceiverError, SqliteReceiver, StaleToken, TransactionEnded
 
 from .tools.databases import Grant, MariaDB
 from .tools.orms import Core, only
@@ -63,7 +63,7 @@ def test_factory_keeps_its_tracer_and_cursor_class_for_user_sql(db, request, nam
     for _ in range(2):
         with handle.transaction() as connection:
             if late is not None:  # it belongs to the same server session
-                with pytest.raises(driver.InterfaceError):
+                with pytest.raises(ReceiverError, match="has ended"):
                     late.execute("UPDATE things SET value = 111")
             late = connection.cursor()
             late.execute("SELECT value FROM things")
