@@ -107,10 +107,12 @@ class Asyncpg:
         connection, known = self._connection, _described.setdefault(self._connection, {})
         connection._check_open()
         if (state := known.get(query)) is None:
-            state = known[query] = await connection._get_statement(
+            state = await connection._get_statement(
                 query, None, named="", use_cache=False, ignore_custom_codec=True, record_class=asyncpg.Record
             )
             state.mark_unprepared()
+            if statement.parameters is not None:  # the others can contain values, such as a block's transaction id
+                known[query] = state
         rows, tag, _ = await connection._protocol.bind_execute(state, statement.parameters or (), "", 0, True, None)
         return Result([[_raw(value) for value in row] for row in rows], tag.decode())
 

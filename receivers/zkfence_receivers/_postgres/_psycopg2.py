@@ -31,7 +31,8 @@ class Psycopg2:
 
     def commit(self, step: Commit) -> list[Result]:
         """Commit in a second round trip, because psycopg2 does not notice a COMMIT statement."""
-        results, connection = self.send(step.send(commit=False)), self._connection
+        check = Commit(step.check + b", current_setting('synchronous_standby_names')")
+        results, connection = self.send(check.send(commit=False)), self._connection
         earlier, connection.notices = connection.notices, []
         try:
             with converted_errors(connection):
@@ -40,8 +41,10 @@ class Psycopg2:
             notices, connection.notices = connection.notices, earlier
         for notice in notices:
             earlier.append(notice)
-            # Only the translated text of a notice is available, so any warning may concern the synchronous standby.
-            if not notice.startswith(("NOTICE", "INFO", "LOG", "DEBUG")):
+            # Only a notice's translated text is available. In every language, the warning that a synchronous standby
+            # has not confirmed the commit has a second line, its DETAIL.
+            is_warning = not notice.startswith(("NOTICE", "INFO", "LOG", "DEBUG"))
+            if is_warning and "\n" in notice.rstrip() and results[0].rows[0][-1]:
                 raise ConnectionLost(psycopg.OperationalError(notice))
         return results
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Final, Literal, TypeVar, overload
 
 import psycopg
 
@@ -16,21 +17,23 @@ from .._sql._job import Grants, IsolationLevel, Job, check_isolation_level
 from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import AsyncSqlAlchemySession, Joined, async_orm_block, orm_write_guard, watch_orms
-from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
+from ..words import Action, Claimant, Mark, ReceiverError, Stamp, Stamps, Token, check_name
 from . import _protected_tables
 from ._connections import limit_of
-from ._connections_async import BorrowedConnection, DatabaseArg, connections_of, drive
-from ._drivers import status_of
+from ._connections_async import BorrowedConnection, DatabaseArg, connections_of, drive, run_to_completion
+from ._drivers import is_lost, status_of
 from ._orm_connection_async import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._schema import Tables
 from ._sessions import block_mode
 from ._settings import Durability, PostgresSettings
 from ._steps import AsyncConnection, Steps
-from ._transaction import close_block, explain_error, open_block
+from ._transaction import PostgresBlock, cancel_statement, close_block, explain_error, open_block
 
 T = TypeVar("T")
 S = TypeVar("S", bound=AsyncSqlAlchemySession)
+
+_CANCEL_TIMEOUT: Final = 5.0  # seconds
 
 
 class PostgresReceiver(Receiver):
@@ -184,10 +187,23 @@ class PostgresReceiver(Receiver):
                     if not opened.inherited:
                         await drive(explain_error(protocol, block, status_of(connection), error), runner.execute)
                     raise
+                except asyncio.CancelledError:
+                    if not opened.inherited and is_lost(connection):
+                        await run_to_completion(self._abandon(runner, block))
+                    raise
                 opened.check_owner()
                 await drive(close_block(protocol, block, connection), runner.execute)
             finally:
                 await runner.finish()
+
+    async def _abandon(self, runner: JoinedConnection | BorrowedConnection, block: PostgresBlock) -> None:
+        """anyio also cancels the driver's attempt to cancel a statement, so the driver just closes the connection. The
+        server would notice that only after the statement, and keep the marks locked until then.
+        """
+        await runner.finish()  # a pool may have no other connection
+        with contextlib.suppress(ReceiverError, TimeoutError):
+            async with asyncio.timeout(_CANCEL_TIMEOUT):
+                await self._run(cancel_statement(self._protocol, block))
 
 
 class PostgresHandle(Handle):

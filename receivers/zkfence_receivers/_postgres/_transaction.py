@@ -35,6 +35,9 @@ from ._steps import (
 )
 
 _MAX_UPSERT_ROWS: Final = 100  # limits the number of prepared statements, one per row count
+# The resource's advisory lock rules out an unrelated transaction that has the same id on another server.
+_CANCEL: Final = """SELECT pg_cancel_backend(pid) FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE backend_xid =
+    %s::xid8::xid AND locktype = 'advisory' AND (classid::bigint << 32 | objid::bigint) = %s::bigint"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +216,12 @@ def explain_error(
         return
     with nullcontext() if isinstance(cause, ReadOnlySqlTransaction) else annotate_outcome(error):
         yield from _resolve_outcome(protocol, block, None, by_user=True)
+
+
+def cancel_statement(protocol: PostgresProtocol, block: PostgresBlock) -> Steps[object]:
+    """Cancel the block's running statement from another connection, which aborts its transaction."""
+    key = protocol.tables.advisory_key(block.resource)
+    return protocol.query(block.resource, protocol.tables.statement(_CANCEL, str(block.transaction), str(key)))
 
 
 def _resolve_outcome(

@@ -4,10 +4,14 @@
 
 import asyncio
 import contextlib
+import gc
 import itertools
 import os
+import re
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 
+import anyio
 import psycopg2.extensions
 import psycopg2.extras
 import pytest
@@ -30,6 +34,8 @@ from zkfence_receivers import (
     UnverifiedStore,
     aio,
 )
+from zkfence_receivers._postgres import _receiver_async
+from zkfence_receivers.conformance._grant import stamp
 
 from ..postgres.test_standby import unreachable_standby
 from .tools.databases import Grant, Pooled, Postgres
@@ -255,8 +261,8 @@ def test_concurrent_entries_wait_for_each_other(db, orm):
 class Interrupted:
     """Runs a coroutine, and cancels its task when it is suspended for the ``n``-th time."""
 
-    def __init__(self, coroutine, n):
-        self._coroutine, self.remaining = coroutine, n
+    def __init__(self, coroutine, n, cancel=lambda: asyncio.current_task().cancel()):
+        self._coroutine, self.remaining, self._cancel = coroutine, n, cancel
 
     def __await__(self):
         resume, value = self._coroutine.send, None
@@ -267,7 +273,7 @@ class Interrupted:
                 return
             self.remaining -= 1
             if self.remaining == 0:
-                asyncio.current_task().cancel()
+                self._cancel()
             try:
                 resume, value = self._coroutine.send, (yield future)
             except asyncio.CancelledError as error:
@@ -310,6 +316,93 @@ def test_cancellation_at_any_await_commits_all_or_nothing_and_leaves_the_session
         if written == 10 * n + 1:
             assert "committed" in " ".join(getattr(error, "__notes__", ()))
     assert n > 5
+
+
+@on(Asyncpg, Asyncio)
+def test_anyio_cancellation_at_any_await_has_a_note_if_the_block_committed(db, orm):
+    """Unlike asyncio, anyio also cancels every later await, including those of SQLAlchemy's cleanup."""
+    orm.claim(1)
+
+    async def job(token, session):
+        async with orm.stores[-1].transaction("r", Grant(token), session):
+            await session.execute(text("UPDATE things SET value = :token"), {"token": token})
+
+    async def notes_of(token, n):
+        async with AsyncSession(orm.engine) as session:
+            await job(token - 1, session)  # a connection's first job has additional awaits
+            await session.connection()
+            with anyio.CancelScope() as scope:
+                try:
+                    await Interrupted(job(token, session), n, scope.cancel)
+                except asyncio.CancelledError as error:
+                    return "".join(traceback.format_exception(error))
+        return None
+
+    for n in itertools.count(1):
+        if (report := orm.runner.run(notes_of(10 * n, n))) is None:
+            break
+        db.store.claim("r", Grant(10 * n + 1))
+        assert db.things != {1: 10 * n} or re.search("'r': the block was .*committed", report)
+    assert n > 2
+
+
+@on(Asyncpg, Asyncio)
+def test_anyio_deadline_cancels_the_statement_on_the_server(db, orm, monkeypatch):
+    monkeypatch.setattr(_receiver_async, "_CANCEL_TIMEOUT", 60, raising=False)  # for a loaded machine
+    handle = orm.claim()
+    sleeping = f"SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query ~ '{db.schema}'"
+
+    async def expire(scope):
+        await asyncio.to_thread(eventually, lambda: db.sql(sleeping), "the statement runs")
+        scope.cancel()
+
+    async def work():
+        with anyio.CancelScope() as scope:
+            async with handle.transaction(orm.session):
+                deadline = asyncio.create_task(expire(scope))
+                await orm.session.execute(text(f"SELECT pg_sleep(100), '{db.schema}'"))
+        await deadline
+
+    orm.runner.run(work())
+    assert db.store.claim("r", Grant(8))
+
+
+@on(Asyncpg)
+def test_blocks_keep_no_memory_if_the_server_does_not_report_the_end_of_transactions(orm):
+    """PostgreSQL 13 never reports it, and RESET ALL has the same effect."""
+    handle, counts = orm.claim(), []
+    for _ in range(2):
+        for _ in range(20):
+            with orm.block(handle):
+                orm.run("RESET ALL")
+        gc.collect()
+        counts.append(sum(type(each).__name__ == "PreparedStatementState" for each in gc.get_objects()))
+    assert 0 < counts[1] < counts[0] + 10
+
+
+def warn_at_commit(db, options=""):
+    db.sql(f"""CREATE FUNCTION warn() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN RAISE WARNING 'low stock' {options}; RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER warn AFTER INSERT ON things INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION warn()""")
+
+
+@on(Asyncpg, Psycopg2, DjangoPsycopg2)
+@pytest.mark.parametrize("options", ["", "USING DETAIL = 'Two are left.'"])
+def test_warning_at_commit_does_not_hide_a_delegates_outcome(db, orm, options):
+    warn_at_commit(db, options)
+    with orm.job({"r": stamp(7, op=None)}):
+        orm.add(2)
+    assert 2 in db.things
+
+
+@on(Psycopg2, databases=[Private])
+def test_plain_warning_is_not_taken_for_an_unconfirmed_commit(db, orm):
+    warn_at_commit(db)
+    with ThreadPoolExecutor() as pool, unreachable_standby(db, pool), orm.job({"r": stamp(7, op=None)}):
+        orm.run("SET LOCAL synchronous_commit = local")
+        orm.add(2)
+    assert 2 in db.things
 
 
 @on(Asyncpg, Asyncio)

@@ -7,13 +7,15 @@ import contextlib
 import logging
 from concurrent.futures import ThreadPoolExecutor
 
+import anyio
 import psycopg
 import pytest
 from psycopg.rows import dict_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
-from zkfence_receivers import StaleToken, StoreBusy, Token, TransactionEnded, aio
-from zkfence_receivers._postgres import _connections, _connections_async
+from tests.tools.waiting import eventually
+from zkfence_receivers import ReceiverError, RetryableError, StaleToken, StoreBusy, Token, TransactionEnded, aio
+from zkfence_receivers._postgres import _connections, _connections_async, _receiver_async
 
 from .tools.bench import LOCK, Grant
 from .tools.clients import add, done, each_client, entered, opened, value_of
@@ -32,11 +34,54 @@ async def test_ended_block_cannot_touch_later_blocks(bench, kind, fails):
         for token in 2, 3, 4:  # a pool takes its connections in turn
             async with entered(store.transaction("r", Grant(token))) as new:
                 await add(bench, new, token)
-                for late in lambda: add(bench, old, 90), lambda: add(bench, cursor, 91), old.commit, old.rollback:
-                    with pytest.raises(psycopg.OperationalError, match="block has ended"):
+                for late in lambda: add(bench, old, 90), lambda: add(bench, cursor, 91):
+                    with pytest.raises(ReceiverError, match="block has ended"):
                         await done(late())
+                await done(old.commit())
+                assert token not in bench.rows
+                await done(old.rollback())
                 await done(old.close())
     assert bench.rows == [2, 3, 4]
+
+
+@each_client("conninfo")
+@pytest.mark.parametrize("session_closed", [False, True])
+async def test_use_after_block_does_not_make_a_job_retry(bench, kind, session_closed):
+    async with opened(bench, kind) as store:
+        async with entered(store.transaction("r", Grant(1))) as connection:
+            cursor = connection.cursor()
+        if session_closed:
+            await done(store.close() if "blocking" in kind else store.aclose())
+        await done(connection.commit())
+        await done(connection.rollback())
+        for target in connection, cursor:
+            with pytest.raises(ReceiverError, match="block has ended") as raised:
+                await add(bench, target, 1)
+            assert not isinstance(raised.value, RetryableError | psycopg.Error)
+
+
+@pytest.mark.parametrize("pooled", [False, True])
+def test_anyio_deadline_cancels_the_statement_on_the_server(bench, pooled, monkeypatch):
+    monkeypatch.setattr(_receiver_async, "_CANCEL_TIMEOUT", 60, raising=False)  # for a loaded machine
+    sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query ~ '{}'"
+
+    async def expire(scope):
+        await asyncio.to_thread(eventually, lambda: bench.sql(sleeping), "it runs")
+        scope.cancel()
+
+    async def main():
+        pool = AsyncConnectionPool(bench.server.dsn, min_size=1, open=False)
+        async with opened(bench, "asyncio-pool" if pooled else "asyncio-conninfo", pool=pool) as store:
+            with anyio.CancelScope() as scope:
+                async with store.transaction("r", Grant(1)) as connection:
+                    await add(bench, connection, 1)
+                    deadline = asyncio.create_task(expire(scope))
+                    await connection.execute(bench.qualify("SELECT pg_sleep(100), '{}'"))
+            await deadline
+            await store.claim("r", Grant(2))
+
+    asyncio.run(main())
+    assert bench.rows == []
 
 
 @each_client("conninfo")
@@ -90,7 +135,7 @@ def test_failed_block_discards_running_and_queued_statements(bench):
                     raise KeyError
             async with store.transaction("r", Grant(2)) as connection:
                 _, *queued = await asyncio.gather(*siblings, return_exceptions=True)
-                assert [type(each) for each in queued] == [psycopg.OperationalError] * 2
+                assert [type(each) for each in queued] == [ReceiverError] * 2
                 await add(bench, connection, 4)
 
     asyncio.run(main())

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from ...words import ReceiverError, TransactionEnded
-from .._after_commit import report_commit
+from .._after_commit import note_interrupted_commit, report_commit
 from .._job import Job
 from .._open_blocks import unwrapped
 from ._hooks import Hooks
@@ -87,7 +87,11 @@ class OrmBlock(ABC):
         except BaseException as error:
             ended = self._guard.ended
             self._abort_fence(error)
-            self._discard()
+            try:
+                self._discard()
+            except BaseException as replacement:
+                self._note_cancellation(replacement)
+                raise
             if self._fence_error is not None and isinstance(error, Exception):
                 raise self._fence_error from self._fence_error.__cause__
             if self._committed:
@@ -98,6 +102,7 @@ class OrmBlock(ABC):
                 self._hooks.explain(self.job.resource, error)
             elif ended is not error:
                 report_commit(error, ended)
+            self._note_cancellation(error)
             raise
 
     @abstractmethod
@@ -119,6 +124,12 @@ class OrmBlock(ABC):
     @abstractmethod
     def _discard(self) -> None:
         """Roll back uncommitted changes, and leave the session ready for the next block."""
+
+    def _note_cancellation(self, error: BaseException) -> None:
+        """anyio cancels every await, so the ORM's cleanup can replace the cancellation that has the commit's note."""
+        interrupted = self._exiting and not isinstance(self._guard.ended, Exception | None)
+        if (interrupted or self._committed) and not (isinstance(error, Exception) or hasattr(error, "__notes__")):
+            note_interrupted_commit(error, self.job.resource)
 
     def _check_hooks(self) -> None:
         if self._needs_hooks:
