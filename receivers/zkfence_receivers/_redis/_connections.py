@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from time import sleep
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 from weakref import WeakSet
 
 from redis.exceptions import (
@@ -13,6 +14,7 @@ from redis.exceptions import (
     ClusterDownError,
     ConnectionError,
     MovedError,
+    ReadOnlyError,
     RedisClusterException,
     RedisError,
     TimeoutError,
@@ -178,21 +180,23 @@ class ClusterConnections:
         self._nodes: dict[str, Connections] = {}
 
     def masters(self) -> list[Connections]:
+        with reading_topology():
+            self._client.nodes_manager.initialize()  # the masters may have changed since the last request
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
     def execute(self, exchange: Exchange[T]) -> T:
-        redirects = Redirects(resend=exchange.resend)
+        redirects = Redirects(exchange)
         target = Target()
         while True:
             try:
                 connections = self._find(target, exchange.key)
                 return connections.execute(exchange, asking=target.ask_address is not None)
-            except RedisError as error:
+            except (RedisError, UnsafeStore) as error:
                 target = redirects.after(error)
                 sleep(target.pause)
 
     def _find(self, target: Target, key: bytes) -> Connections:
-        try:
+        with reading_topology():
             if target.refresh:
                 self._client.nodes_manager.initialize()
             if target.ask_address is not None:
@@ -204,8 +208,6 @@ class ClusterConnections:
                 node = self._client.get_node_from_key(key)
                 if node is None:
                     raise ConnectionError("no cluster node serves the resource's slot")
-        except RedisClusterException as error:
-            raise ConnectionError(f"cannot read the cluster topology: {error}") from error
         return self._connections_to(node)
 
     def _connections_to(self, node: ClusterNode) -> Connections:
@@ -214,6 +216,15 @@ class ClusterConnections:
         if connections is None or connections.pool is not pool:
             connections = self._nodes[node.name] = Connections(pool, self._options)
         return connections
+
+
+@contextmanager
+def reading_topology() -> Iterator[None]:
+    """Convert redis-py's cluster exceptions, which are not `RedisError`s, to connection errors."""
+    try:
+        yield
+    except RedisClusterException as error:
+        raise ConnectionError(f"cannot read the cluster topology: {error}") from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,13 +243,13 @@ class Target:
 class Redirects:
     """The redirection and retry state of one cluster request."""
 
-    def __init__(self, *, resend: bool) -> None:
-        self._resend = resend
+    def __init__(self, exchange: Exchange[Any]) -> None:
+        self._exchange = exchange
         self._remaining = _MAX_REDIRECTS
         self._pauses = iter(RETRY_DELAYS)
         self._retried = False
 
-    def after(self, error: RedisError) -> Target:
+    def after(self, error: RedisError | UnsafeStore) -> Target:
         """Return the next target, or raise ``error`` if the request must not be retried."""
         if isinstance(error, TryAgainError | ClusterDownError):
             pause = next(self._pauses, None)
@@ -252,7 +263,10 @@ class Redirects:
                 return Target(ask_address=(error.host, error.port))
             if isinstance(error, MovedError):
                 return Target(refresh=True)
-            if isinstance(error, ConnectionError | TimeoutError) and self._resend and not self._retried:
+            # A master that was replaced may be down. Or it is now a replica, which fails the check of a new connection
+            # or the loading of the library before it gets a command to redirect.
+            replaced = isinstance(error, ConnectionError | TimeoutError | ReadOnlyError | UnsafeStore)
+            if replaced and not self._retried and (self._exchange.resend or not self._exchange.in_doubt):
                 self._retried = True  # only once: the retry policy was already applied to this node
                 return Target(refresh=True)
         raise error

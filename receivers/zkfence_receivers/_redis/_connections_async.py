@@ -9,10 +9,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from weakref import WeakSet
 
-from redis.exceptions import ConnectionError, RedisClusterException, RedisError
+from redis.exceptions import ConnectionError, RedisError
 
 from ..words import ReceiverError, UnsafeStore
-from ._connections import ASKING, NotConnected, Redirects, Target
+from ._connections import ASKING, NotConnected, Redirects, Target, reading_topology
 from ._durability import DurabilityOptions
 from ._errors import ERROR_RESPONSES, closes_connection
 from ._event_loops import DriverConnection, NodePool, Pool
@@ -144,22 +144,24 @@ class ClusterConnections:
         self._nodes: dict[str, Connections] = {}
 
     async def masters(self) -> list[Connections]:
-        await self._client.initialize()
+        with reading_topology():
+            await self._client.initialize()
+            await self._client.nodes_manager.initialize()
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
     async def execute(self, exchange: Exchange[T]) -> T:
-        redirects = Redirects(resend=exchange.resend)
+        redirects = Redirects(exchange)
         target = Target()
         while True:
             try:
                 connections = await self._find(target, exchange.key)
                 return await connections.execute(exchange, asking=target.ask_address is not None)
-            except RedisError as error:
+            except (RedisError, UnsafeStore) as error:
                 target = redirects.after(error)
                 await sleep(target.pause)
 
     async def _find(self, target: Target, key: bytes) -> Connections:
-        try:
+        with reading_topology():
             await self._client.initialize()  # no-op if already initialized
             if target.refresh:
                 await self._client.nodes_manager.initialize()
@@ -172,8 +174,6 @@ class ClusterConnections:
                 node = self._client.get_node_from_key(key.decode())
                 if node is None:
                     raise ConnectionError("no cluster node serves the resource's slot")
-        except RedisClusterException as error:
-            raise ConnectionError(f"cannot read the cluster topology: {error}") from error
         return self._connections_to(node)
 
     def _connections_to(self, node: ClusterNode) -> Connections:
