@@ -23,7 +23,7 @@ TWINS: Final = sorted(
 )
 
 ASYNC_NAMES: Final = {  # patterns of async names and their blocking equivalents
-    r"\basync_(orm_block|run|slot)\b": r"\1",
+    r"\basync_(orm_block|run|slot|turn)\b": r"\1",
     r"\b[Aa]sync(?=[A-Z_c])": "",
     r"\b__a(enter|exit)__": r"__\1__",
     r"\baclose\b": "close",

@@ -353,6 +353,13 @@ class Handle:
 EXISTED: Final = b"1"  # stored in the mark as the reply to a deletion
 ABSENT: Final = b"0"
 
+FORGOTTEN: Final = "the store has forgotten a claim that it had acknowledged"  # core.lua reports the same reason
+FORGOTTEN_ADVICE: Final = (
+    "Check that this is the database where the claim was made. If it was emptied, restored from a backup or failed "
+    "over to an outdated replica, other writes are missing too and older workers must be stopped: see "
+    "`zkfence docs backups`. Then acquire the lock again and reread the data"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Request:
@@ -387,13 +394,7 @@ class Request:
             # The mark was retired, and another lock may have claimed the resource since.
             if floor is not None and self.stamp.token < floor:
                 raise StaleToken(self.resource, self.stamp, None, floor=floor)
-            raise MarkCorrupt(
-                self.resource,
-                "the store has forgotten a claim that it had acknowledged",
-                "Check that this is the database where the claim was made. If it was emptied or restored from a "
-                "backup, other writes are missing too and older workers must be stopped: see "
-                "`zkfence docs maintenance`. Then acquire the lock again and reread the data",
-            )
+            raise MarkCorrupt(self.resource, FORGOTTEN, FORGOTTEN_ADVICE)
         decision = admit(mark, self.stamp, self.action, self.digest, data_present=data_present, floor=floor)
         if decision.verdict is not Verdict.ADMITTED:
             self.raise_refusal(decision.verdict, decision.mark, floor=floor)

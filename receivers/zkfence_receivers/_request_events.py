@@ -43,7 +43,8 @@ class _RequestTimer:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         seconds = time.monotonic() - self._started
-        mark = error.mark if isinstance(error, Refused) else None
+        # A change of several resources reports its error for each, but the mark belongs to only one of them.
+        mark = error.mark if isinstance(error, Refused) and error.resource == self._resource else None
         _listeners.emit(
             Requested(
                 time.time(),

@@ -2,6 +2,7 @@
 
 - ``_receiver``, ``_receiver_async``: the public receivers and their handles.
 - ``_pipelines``: fenced pipelines of redis-py commands. ``_scripts``: users' Lua scripts.
+- ``_claims``, ``claims.lua``: the one or more claimed resources that a pipeline or script changes.
 - ``_protocol``: the commands for each kind of request, waiting for replicas, and the outcome after a failure.
 - ``_keys``: key names. ``_wire``: the encoding of requests, responses and marks.
 - ``_connections``, ``_connections_async``: sending, retries and cluster redirections.

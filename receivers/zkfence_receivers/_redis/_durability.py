@@ -10,7 +10,7 @@ from typing import Final, Literal
 from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
 from ..words._errors import ReadOnlyServer
-from ._errors import is_unknown_or_denied
+from ._errors import FIND_MASTER, is_unknown_or_denied
 from ._wire import CommandBatch, Steps, pack
 
 Durability = Literal["verified", "unverified", "asserted"]
@@ -67,9 +67,9 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
     if findings.problems:
         problems = "; ".join(findings.problems)
         is_replica = info.get("role") == "slave" and len(findings.problems) == 1
+        hint = f". {_SKIP_HINT}" if findings.only_settings else ""
         raise (ReadOnlyServer if is_replica else UnsafeStore)(
-            resource,
-            f"this Redis server is not safe for fencing, so the request was not sent: {problems}. " + _SKIP_HINT,
+            resource, f"this Redis server is not safe for fencing, so the request was not sent: {problems}{hint}"
         )
     options.durability = "unverified" if findings.unknown else "verified"
     if findings.unknown:
@@ -88,27 +88,32 @@ def failover_risk(info: Info, awaited: int = 0) -> str | None:
         return None
     return (
         "this Redis master has replicas: a failover, even a planned one, can lose acknowledged writes and admit stale "
-        f"ones unless every writer waits for all replicas. Set replicas={connected} on the receiver or in the URL"
+        f"ones unless every writer waits for all replicas. Set replicas={connected} on the receiver or in the URL; "
+        "writes then stop while a replica is down (zkfence docs redis)"
     )
 
 
 class Findings:
-    """The result of a settings check. ``problems`` holds error messages, and ``unknown`` names unreadable settings."""
+    """The result of a settings check. ``problems`` holds error messages, and ``unknown`` names unreadable settings.
+
+    ``only_settings`` is false if a problem would remain for a user who accepts the risk of the persistence settings.
+    """
 
     def __init__(self, settings: Mapping[str, str], info: Info) -> None:
-        self.problems = [
+        unsafe_settings = [
             f"{name} is {settings[name]!r}: {loss}. Run CONFIG SET {name} {value}, "
             f"and add `{name} {value}` to redis.conf"
             for name, (value, loss) in _REQUIRED.items()
             if settings.get(name, value) != value and not settings[name].startswith(_SAFE_POLICY_PREFIX)
         ]
+        self.problems = list(unsafe_settings)
         self.unknown = [name for name in _REQUIRED if name not in settings]
         if info.get("redis_mode") == "sentinel":
             self.problems = ["it is a Sentinel: use Sentinel(…).master_for(…), or ?sentinel=NAME in the store URL"]
         elif "role" not in info:
             self.unknown.append("role")
         elif info["role"] != "master":
-            self.problems.append(f"it is a replica (its role is {info['role']}): connect to the master")
+            self.problems.append(f"it is a replica (its role is {info['role']}): {FIND_MASTER}")
         if (found := version(info)) and found < _MIN_VERSION:
             self.problems.append(f"its version is {info['redis_version']}: 6.2 or newer is required")
         if _is_creating_aof(info):
@@ -116,6 +121,7 @@ class Findings:
                 "its append-only file is still being created, or rewritten for the first time: wait "
                 "until INFO persistence shows aof_rewrite_in_progress:0"
             )
+        self.only_settings = self.problems == unsafe_settings
 
 
 def _is_creating_aof(info: Info) -> bool:

@@ -30,23 +30,25 @@ from ..words._errors import ReadOnlyServer
 ERROR_RESPONSES: Final = (ResponseError, AuthenticationError, AuthorizationError, BusyLoadingError)
 
 _CLUSTER: Final = "the server is a cluster node; use a redis.cluster.RedisCluster, or ?cluster=true in a store URL"
+FIND_MASTER: Final = "connect to the master, or retry if a failover is in progress"
 _MOVING: Final = "the cluster is moving the resource to another node; retry later"
 
 # Error codes that guarantee that nothing was changed, with their explanations.
 _NOT_APPLIED: Final = {
     "ASK": _MOVING,
-    "BUSY": "the server is busy with another script; SCRIPT KILL stops it",
+    "BUSY": "the server is busy with another script; retry later. SCRIPT KILL stops only an unfenced script that has "
+    "not written yet",
     "CLUSTERDOWN": "the cluster is down, fully or in part",
     "CROSSSLOT": "the keys are in different cluster slots",
     "LOADING": "the server is still loading its data; retry later",
-    "MASTERDOWN": "the server is a replica that has lost its master; connect to the master",
+    "MASTERDOWN": f"the server is a replica that has lost its master; {FIND_MASTER}",
     "MISCONF": "the server cannot save its data and rejects writes; check its log and its disk space",
     "MOVED": _CLUSTER,
     "NOAUTH": "authentication failed; check the user name and password",
     "NOPERM": "the Redis user lacks a permission; check the key prefix and the ACL (`zkfence docs redis`)",
     "NOREPLICAS": "the server has fewer replicas than its min-replicas-to-write and rejects writes",
     "OOM": "the server is at maxmemory; raise the limit or delete data",
-    "READONLY": "the server is a replica; connect to the master",
+    "READONLY": f"the server is a replica; {FIND_MASTER}",
     "BULKLEN": "the value is too large for the server; split it, or raise proto-max-bulk-len",
     "TRYAGAIN": _MOVING,
     "WRONGPASS": "the server rejected the user name or password",
@@ -82,7 +84,7 @@ _CAUSES: Final = {
     "INFO and FUNCTION (connect to Redis directly)",
     "No such file": "a TLS file or the Unix socket does not exist",
 }
-_HALF_DONE: Final = "HALFDONE"
+HALF_DONE: Final = "HALFDONE"
 
 
 def closes_connection(response: RedisError) -> bool:
@@ -97,7 +99,7 @@ def translate(resource: str, error: RedisError, *, in_doubt: bool) -> ReceiverEr
     """
     error = wrapped_readonly_error(error) or error
     text = str(error)
-    if in_doubt or _HALF_DONE in text:
+    if in_doubt or HALF_DONE in text:
         return None
     if code := _code(error, text):
         kind = ReadOnlyServer if code == "READONLY" else StoreFailed

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from copy import copy
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -69,9 +71,16 @@ class AllowedKeys:
         self.data = keys.data
         self._reserved = {keys.mark, keys.resets}
         self._floors = floors_key(prefix)
-        self._own = keys.data.removesuffix(b"data")
+        self._own: tuple[bytes, ...] = (keys.data.removesuffix(b"data"),)
         self._all = f"{prefix}:{{".encode()
-        self._slot = key_slot(keys.mark) if one_slot else None
+        self.slot = key_slot(keys.mark) if one_slot else None
+
+    def including(self, others: Sequence[AllowedKeys]) -> AllowedKeys:
+        """Return the keys that a change may access if it also checks the marks of ``others``."""
+        combined = copy(self)
+        combined._reserved = self._reserved.union(*(each._reserved for each in others))
+        combined._own = (*self._own, *(stem for each in others for stem in each._own))
+        return combined
 
     def rejection_reason(self, key: bytes) -> str | None:
         if key in self._reserved:
@@ -79,8 +88,8 @@ class AllowedKeys:
         if key == self._floors:
             return f"{key!r} is reserved for the floors of retired marks"
         if key.startswith(self._all) and not key.startswith(self._own):
-            return f"{key!r} belongs to another resource; claim that resource and use its handle"
-        if self._slot is not None and key_slot(key) != self._slot:
+            return f"{key!r} belongs to another resource; claim it, and use its handle or list that in also=[…]"
+        if self.slot is not None and key_slot(key) != self.slot:
             name = key.decode(errors="replace")
             return (
                 f"{key!r} is not in the slot of the resource's mark, so a cluster cannot change both atomically; "

@@ -31,7 +31,7 @@ OUTDATED: Final = (
 # The files that define each group of calls. All of them also need core.lua.
 _CALLS: Final = {
     ("calls.lua",): ("claim", "adopt", "read", "write", "delete", "reset"),
-    ("undo.lua", "streams.lua", "change.lua"): ("change",),
+    ("claims.lua", "undo.lua", "streams.lua", "change.lua"): ("change",),
 }
 
 # Preludes that implement define(). A library registers its functions once; a script is run in full on every call.
@@ -142,4 +142,4 @@ def fenced_script(source: bytes) -> Script:
     """Wrap a user's script in the token check. Its shebang stays first, and errors keep their line numbers."""
     start = source.find(b"\n") + 1 if source.startswith(b"#!") else 0
     prelude = b"%blocal function user_script(KEYS, ARGV, redis, server) %b\nend\n" % (source[:start], source[start:])
-    return Script.of("script", RULE + _text("script.lua"), prelude)
+    return Script.of("script", RULE + _text("claims.lua") + _text("script.lua"), prelude)

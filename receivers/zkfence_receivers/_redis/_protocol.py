@@ -6,7 +6,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from typing import Any, Final, Generic, NoReturn, TypeAlias, TypeVar
 
 from redis.exceptions import ConnectionError, NoPermissionError, RedisError, ResponseError
 
@@ -19,18 +19,21 @@ from ..words import (
     OutcomeUnknown,
     ReceiverError,
     Refused,
+    Stamp,
     StoreFailed,
     UnsafeStore,
     Verdict,
+    digest_of,
 )
 from ..words._errors import ReadOnlyServer
 from ..words._stamp import is_numbered
 from ._durability import DurabilityOptions, read_max_value_size
-from ._errors import ERROR_RESPONSES, explain, translate, wrapped_readonly_error
+from ._errors import ERROR_RESPONSES, FIND_MASTER, HALF_DONE, explain, translate, wrapped_readonly_error
 from ._keys import Keys, floors_key, unencoded_mark
-from ._library import Script
+from ._library import SCRIPTS, Script
 from ._server import ServerState
 from ._wire import (
+    ALSO,
     CallResult,
     CommandBatch,
     Responses,
@@ -40,11 +43,13 @@ from ._wire import (
     pack,
     read_mark,
     read_result,
+    stamp_arguments,
     texts,
     write_mark,
 )
 
 T = TypeVar("T")
+ResourceStamps: TypeAlias = dict[str, Stamp]  # of one pipeline or script; the first is for its handle's resource
 
 MAX_VALUE: Final = 512 * 2**20  # bytes; the default of proto-max-bulk-len
 _MIN_VALUE_LIMIT: Final = 2**20  # the lowest value that proto-max-bulk-len can be set to
@@ -171,11 +176,25 @@ def replication_error(options: DurabilityOptions, confirmations: object) -> str 
 
 @dataclass(frozen=True, slots=True)
 class Change(Request):
-    """A pipeline or user ``script``, with its additional ``keys`` and the names of its ``commands``."""
+    """A pipeline or user ``script``, with its additional ``keys`` and the names of its ``commands``.
+
+    ``also`` has the other resources whose marks must admit the change, each with its stamp.
+    """
 
     keys: tuple[bytes, ...] = ()
     commands: tuple[str, ...] = ()
     script: Script | None = None
+    also: tuple[tuple[str, Stamp], ...] = ()
+
+    @property
+    def stamps(self) -> ResourceStamps:
+        return dict([(self.resource, self.stamp), *self.also])
+
+    @property
+    def digest(self) -> str:
+        """Cover the resources too, because a duplicate on one mark is taken as proof that all were changed."""
+        names = pack(*sorted(name.encode() for name in self.stamps)) if self.also else b""
+        return digest_of(self.action, self.payload + names)
 
     def raise_failed(self, response: object) -> None:
         """Raise `StoreFailed` if the response reports that the pipeline or script was not applied."""
@@ -185,6 +204,22 @@ class Change(Request):
         which = f"command {number} of {len(self.commands)}, {self.commands[number - 1]}, " if number else ""
         what = "the script did not run" if self.script else "the pipeline was not applied"
         raise StoreFailed(self.resource, f"{self.resource!r}: {what} and nothing was changed: {which}{reason}")
+
+
+def unknown_change(stamps: ResourceStamps, reason: str, cause: Exception | None) -> OutcomeUnknown:
+    """Return the error for a pipeline or script that may have been applied. ``cause`` failed its retry, if any."""
+    if HALF_DONE in reason:
+        advice = "do not send it again, because part of it may have been applied; read the keys and correct them"
+    elif not all(map(is_numbered, stamps.values())):
+        advice = "do not send it again, because it has no request number; read the keys"
+    elif cause is None or isinstance(cause, StoreFailed | UnsafeStore):
+        advice = "repeat run_script() with retry=error, or call the pipeline's resend(); either applies it at most once"
+    else:
+        advice = "another retry cannot find that out; acquire the locks again if necessary, claim, and read the keys"
+    resource, stamp = next(iter(stamps.items()))
+    error = OutcomeUnknown(resource, stamp, reason, advice=advice)
+    error._stamps = stamps
+    return error
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,16 +234,27 @@ class Perform(Call[Reply]):
 
     def __init__(self, options: DurabilityOptions, prefix: str, request: Request) -> None:
         request.check_fits(MAX_VALUE)
-        keys = Keys.of(prefix, request.resource)
-        words = arguments(request)
+        own = Keys.of(prefix, request.resource)
+        keys, script, numbered = [own.mark, own.data], None, is_numbered(request.stamp)
+        words = [*arguments(request), request.payload] if request.action in _WITH_PAYLOAD else [*arguments(request)]
+        if isinstance(request, Change):
+            keys += request.keys
+            script = request.script
+            if request.also:  # claims.lua describes these arguments, and why the function cannot take them
+                script, digest = script or SCRIPTS["change"], request.digest
+                for resource, stamp in request.also:
+                    other = Keys.of(prefix, resource)
+                    keys += other.mark, other.data
+                    words += stamp_arguments(stamp, digest)
+                    numbered = numbered and is_numbered(stamp)
         super().__init__(
             options,
             request.resource,
             request.action.value,
-            (keys.mark, keys.data, *(request.keys if isinstance(request, Change) else ())),
-            (*words, request.payload) if request.action in _WITH_PAYLOAD else words,
-            resend=is_numbered(request.stamp) or request.action not in _CHANGES,
-            script=request.script if isinstance(request, Change) else None,
+            keys,
+            words,
+            resend=numbered or request.action not in _CHANGES,
+            script=script,
             floors=None if request.claimed else floors_key(prefix),  # after a claim, a missing mark always fails
         )
         self._request = request
@@ -224,17 +270,20 @@ class Perform(Call[Reply]):
         return (yield from call)
 
     def read(self, response: object) -> Reply:
-        if isinstance(self._request, Change):
-            self._request.raise_failed(response)
-        outcome = (
-            response.pop() if self._script and isinstance(response, list) and isinstance(response[-1], list) else ()
-        )
-        found = read_result(self.resource, response)
-        self._request.raise_refusal(found.verdict, found.mark, floor=found.floor)
+        request, outcome = self._request, None
+        if isinstance(request, Change) and isinstance(response, list):
+            request.raise_failed(response)
+            if response[0] == ALSO:
+                resource, stamp = request.also[response[1] - 1]
+                request, response = Request(resource, request.action, stamp), response[2]
+            elif request.script:
+                outcome = response.pop() if isinstance(response[-1], list) else ()
+        found = read_result(request.resource, response)
+        request.raise_refusal(found.verdict, found.mark, floor=found.floor)
         missing = self._replication_error()
         if missing is not None:
             raise self._unknown(missing)
-        if self._script:
+        if outcome is not None:
             return ScriptReply(duplicate=found.verdict is Verdict.DUPLICATE, outcome=outcome)
         return self._reply(found)
 
@@ -258,9 +307,11 @@ class Perform(Call[Reply]):
         if not self.in_doubt or not rejected or self._request.action not in _CHANGES:
             return error
         # The first attempt may have been applied before the mark or the server changed.
-        return self._unknown(f"the request was sent twice, and the second attempt failed: {error}")
+        return self._unknown(f"the request was sent twice, and the second attempt failed: {error}", error)
 
-    def _unknown(self, reason: str) -> OutcomeUnknown:
+    def _unknown(self, reason: str, cause: Exception | None = None) -> OutcomeUnknown:
+        if isinstance(self._request, Change):
+            return unknown_change(self._request.stamps, reason, cause)
         return OutcomeUnknown(self.resource, self._request.stamp, reason, claiming=self._request.action in CLAIMS)
 
 
@@ -303,11 +354,15 @@ class Query(Exchange[T]):
 
     def _read_from_master(self, command: bytes) -> Steps[object]:
         """Run ``command`` on the key. HELLO reports the role and, unlike ROLE, needs no permission."""
+        response, server = yield from self._read_with_hello(command)
+        if server.get(b"role") == b"replica" and not isinstance(response, Exception):
+            raise ReadOnlyServer(self.resource, f"{self.resource!r}: the server is a replica; {FIND_MASTER}")
+        return response
+
+    def _read_with_hello(self, command: bytes) -> Steps[tuple[object, dict[bytes, object]]]:
         response, hello = yield from self._round_trip(pack(command, self.key) + pack(b"HELLO"), 2)
         fields = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else hello
-        if isinstance(fields, dict) and fields.get(b"role") == b"replica" and not isinstance(response, Exception):
-            raise ReadOnlyServer(self.resource, f"{self.resource!r}: the server is a replica; connect to the master")
-        return response
+        return response, fields if isinstance(fields, dict) else {}
 
 
 class ReadMark(Query[Mark | None]):

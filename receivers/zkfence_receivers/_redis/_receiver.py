@@ -14,14 +14,23 @@ from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, Token, check_name
 from ._admin import health_resources
+from ._claims import Claims
 from ._connections import ClusterConnections, Connections
 from ._durability import Durability, DurabilityOptions
 from ._keys import AllowedKeys, additional_key, check_prefix
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import MAX_VALUE, CheckEncoding, CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
-from ._retirement import CLUSTER, UNCONFIRMED, CheckRetirement, RaiseFloor, ReadFloors, RetireBatch
-from ._scripts import Scripts, Source
+from ._retirement import (
+    CLUSTER,
+    UNCONFIRMED,
+    CheckNoClusterFloors,
+    CheckRetirement,
+    RaiseFloor,
+    ReadFloors,
+    RetireBatch,
+)
+from ._scripts import Scripts, Source, stamps_to_resend
 
 T = TypeVar("T")
 
@@ -91,7 +100,8 @@ class RedisReceiver(Receiver):
     def check(self) -> Durability:
         """Check the configuration of the server, or of every master in a cluster, and return `durability`.
 
-        Raises `UnsafeStore` if a setting is unsafe, and `StoreFailed` if a server is unreachable.
+        Raises `UnsafeStore` if a setting is unsafe or a cluster has floors, which it cannot enforce, and `StoreFailed`
+        if a server is unreachable.
         """
         check = CheckServer()
         try:
@@ -99,6 +109,7 @@ class RedisReceiver(Receiver):
                 master.execute(check)
         except (RedisError, ReceiverError) as error:
             check.fail(error)
+        self._execute(CheckNoClusterFloors(self._prefix))
         return self.durability
 
     def claim(self, resource: str, grant: Claimant | Stamp) -> RedisHandle:
@@ -154,6 +165,7 @@ class RedisReceiver(Receiver):
         return MAX_VALUE
 
     def _check_health(self) -> None:
+        self._execute(CheckNoClusterFloors(self._prefix))
         for resource in health_resources(self._client, self._prefix):
             trial_claim(self, resource, write=True)  # a claim alone would miss maxmemory and some ACL errors
 
@@ -176,16 +188,16 @@ class RedisHandle(Handle):
     ) -> None:
         super().__init__(receiver, resource, stamps)
         self._prefix = receiver.prefix
-        self._allowed = territory
+        self._claims = Claims(receiver, {resource: stamps}, territory)
         self._encoder = encoder
-        self._scripts = Scripts(stamps, territory, encoder)
+        self._scripts = Scripts(encoder)
 
     def key(self, name: str) -> str:
         """Return the key ``<prefix>:{<resource>}:key:<name>``, percent-encoded and in the resource's hash slot."""
         return additional_key(self._prefix, self.resource, name)
 
-    def pipeline(self, *, undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
-        """Return a context manager that applies redis-py commands under one token check, completely or not at all.
+    def pipeline(self, *, also: Iterable[RedisHandle] = (), undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
+        """Return a context manager that applies redis-py commands under the fence, completely or not at all.
 
         ::
 
@@ -194,20 +206,30 @@ class RedisHandle(Handle):
                 pipe.hincrby(handle.key("stats"), "writes", 1)
             body_set, writes = pipe.results
 
-        The commands are sent when the block exits; an exception discards them. Any key is allowed except marks and
-        other resources' keys. On a cluster, keys must be in the resource's hash slot, like those from `key`. Other
-        keys, scripts, scans, and blocking or administrative commands raise `ReceiverError` immediately.
+        The commands are sent when the block exits; an exception discards them. Only the tokens of this handle and of
+        those in ``also`` are checked, whatever keys the commands change. Marks and the keys of unlisted resources are
+        not allowed. On a cluster, keys must be in the resource's hash slot, like those from `key`. Other keys, scripts,
+        scans, and blocking or administrative commands raise `ReceiverError` immediately.
 
         If a command fails, the others are rolled back and `StoreFailed` names it. Keyspace notifications are not
         withdrawn, and those of a large stream may come after those of later commands.
 
+        :param also: the handles of other resources that the commands change, claimed through the same receiver. Nothing
+            is changed unless every resource accepts its token, and a rejection names its resource. The handles must
+            be all of grants or all of delegates, none of a read lock, and on a cluster in one hash slot.
         :param undo_limit: how many bytes of whole keys the server may copy for a rollback. A pipeline that needs more
             raises `StoreFailed`. Changing members of a large key does not copy it (``zkfence docs redis``).
         """
-        return Pipeline(self._receiver._perform_timed, self._stamps, self._allowed, self._encoder, undo_limit)
+        return Pipeline(self._receiver._perform_timed, self._claims.including(also), self._encoder, undo_limit)
 
     def run_script(
-        self, script: Source, keys: Iterable[Any] = (), args: Iterable[Any] = (), *, retry: OutcomeUnknown | None = None
+        self,
+        script: Source,
+        keys: Iterable[Any] = (),
+        args: Iterable[Any] = (),
+        *,
+        also: Iterable[RedisHandle] = (),
+        retry: OutcomeUnknown | None = None,
     ) -> Any:
         """Run a Lua script atomically with the token check, and return its result.
 
@@ -224,12 +246,19 @@ class RedisHandle(Handle):
         :param keys: the script's ``KEYS``. The same keys are allowed as in a `pipeline`. Undeclared keys are not
             checked for belonging to another resource.
         :param args: the script's ``ARGV``.
-        :param retry: the `OutcomeUnknown` that this handle raised for the same script, keys and arguments. The script
-            runs only if the first attempt did not; otherwise its stored result or error is reported, or
-            `AlreadyApplied` if the result exceeded about 250 bytes. If the retry is rejected, for example with
-            `OutOfOrder` after a later change, the outcome of the first attempt remains unknown.
+        :param also: the handles of other resources that the script changes, as in a `pipeline`. Without it, only this
+            handle's token is checked.
+        :param retry: the `OutcomeUnknown` that this handle raised for the same script, keys, arguments and ``also``.
+            The script runs only if the first attempt did not; otherwise its stored result or error is reported, or
+            `AlreadyApplied` if the result exceeded about 250 bytes. If the retry fails or is rejected, for example with
+            `OutOfOrder` after a later change, the outcome of the first attempt remains unknown. With ``also``, such a
+            retry raises `OutcomeUnknown` again.
         """
-        request = self._scripts.prepare(script, keys, args, retry)
-        with self._stamps.turn:
-            reply = self._receiver._perform_timed(request())
-        return self._scripts.result(reply)
+        claims = self._claims.including(also)
+        request = self._scripts.prepare(claims, script, keys, args)
+        sent = None if retry is None else stamps_to_resend(claims, retry)
+        with claims.retrying(sent):
+            claims.check()
+            with claims.turn():
+                reply = self._receiver._perform_timed(request(sent or claims.take()))
+        return self._scripts.result(claims, reply)

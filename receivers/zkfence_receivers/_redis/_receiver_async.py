@@ -10,9 +10,10 @@ from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import RedisError
 
 from .._receiver import Reply, Request, Reset
-from .._receiver_async import Handle, Receiver, turn_of
+from .._receiver_async import Handle, Receiver
 from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, Token, check_name
+from ._claims import Claims
 from ._connections_async import ClusterConnections, Connections
 from ._durability import Durability, DurabilityOptions
 from ._event_loops import ClientPool
@@ -21,8 +22,8 @@ from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT
 from ._pipelines._pipeline_async import Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import CheckEncoding, CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
-from ._retirement import ReadFloors
-from ._scripts import Scripts, Source
+from ._retirement import CheckNoClusterFloors, ReadFloors
+from ._scripts import Scripts, Source, stamps_to_resend
 
 T = TypeVar("T")
 
@@ -74,6 +75,7 @@ class RedisReceiver(Receiver):
                 await master.execute(check)
         except (RedisError, ReceiverError) as error:
             check.fail(error)
+        await self._execute(CheckNoClusterFloors(self._prefix))
         return self.durability
 
     async def claim(self, resource: str, grant: Claimant | Stamp) -> RedisHandle:
@@ -119,23 +121,33 @@ class RedisHandle(Handle):
     ) -> None:
         super().__init__(receiver, resource, stamps)
         self._prefix = receiver.prefix
-        self._allowed = territory
+        self._claims = Claims(receiver, {resource: stamps}, territory)
         self._encoder = encoder
-        self._scripts = Scripts(stamps, territory, encoder)
+        self._scripts = Scripts(encoder)
 
     def key(self, name: str) -> str:
         """Return the key ``<prefix>:{<resource>}:key:<name>``, percent-encoded and in the resource's hash slot."""
         return additional_key(self._prefix, self.resource, name)
 
-    def pipeline(self, *, undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
+    def pipeline(self, *, also: Iterable[RedisHandle] = (), undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
         """Return a fenced pipeline for ``async with``. See `zkfence_receivers.RedisHandle.pipeline`."""
-        return Pipeline(self._receiver._perform_timed, self._stamps, self._allowed, self._encoder, undo_limit)
+        return Pipeline(self._receiver._perform_timed, self._claims.including(also), self._encoder, undo_limit)
 
     async def run_script(
-        self, script: Source, keys: Iterable[Any] = (), args: Iterable[Any] = (), *, retry: OutcomeUnknown | None = None
+        self,
+        script: Source,
+        keys: Iterable[Any] = (),
+        args: Iterable[Any] = (),
+        *,
+        also: Iterable[RedisHandle] = (),
+        retry: OutcomeUnknown | None = None,
     ) -> Any:
         """Run a Lua script under the fence. See `zkfence_receivers.RedisHandle.run_script`."""
-        request = self._scripts.prepare(script, keys, args, retry)
-        async with turn_of(self._stamps):
-            reply = await self._receiver._perform_timed(request())
-        return self._scripts.result(reply)
+        claims = self._claims.including(also)
+        request = self._scripts.prepare(claims, script, keys, args)
+        sent = None if retry is None else stamps_to_resend(claims, retry)
+        with claims.retrying(sent):
+            claims.check()
+            async with claims.async_turn():
+                reply = await self._receiver._perform_timed(request(sent or claims.take()))
+        return self._scripts.result(claims, reply)

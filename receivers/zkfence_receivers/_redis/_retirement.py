@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from redis.exceptions import ClusterCrossSlotError, NoPermissionError, RedisError, ResponseError
 
-from ..words import MarkCorrupt, ReceiverError, StoreFailed, Token
+from ..words import MarkCorrupt, ReceiverError, StoreFailed, Token, UnsafeStore
 from ._durability import DurabilityOptions
 from ._errors import explain
 from ._keys import Keys, floors_key
@@ -44,6 +44,24 @@ class ReadFloors(Query[dict[str, Token]]):
             return {prefix: Token.parse(floor) for prefix, floor in json.loads(text).items()}
         except (ValueError, TypeError, AttributeError) as error:
             raise MarkCorrupt("", f"{self.key.decode()} does not hold valid floors") from error
+
+
+class CheckNoClusterFloors(Query[None]):
+    """Fails if a store with floors was moved into a cluster, where the Lua code cannot read them."""
+
+    def __init__(self, prefix: str) -> None:
+        super().__init__("", floors_key(prefix))
+
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[None]:
+        found, hello = yield from self._read_with_hello(b"EXISTS")
+        if found == 1 and hello.get(b"mode") == b"cluster":
+            raise UnsafeStore(
+                "",
+                f"this cluster holds {self.key.decode()}, the floors of retired marks. A cluster cannot enforce them, "
+                "so it accepts stale writes to the retired resources. Move the store back to a server without cluster "
+                "mode. Alternatively, stop every process that may have a grant or stamp from before the last "
+                "retirement, and then delete that key",
+            )
 
 
 class _Step(Exchange[Any]):

@@ -10,14 +10,14 @@ from redis.commands.core import AsyncScript, Script
 from redis.exceptions import ResponseError
 
 from .._receiver import Reply
-from ..words import Action, OutcomeUnknown, ReceiverError, Stamps
+from ..words import Action, OutcomeUnknown, ReceiverError
 from ..words._stamp import is_numbered
-from ._keys import AllowedKeys
+from ._claims import Claims
 from ._library import fenced_script
 from ._pipelines._msgpack import pack_list, pack_text
 from ._pipelines._recorder import Encoder
 from ._pipelines._request import decode_reply
-from ._protocol import Change, ScriptReply
+from ._protocol import Change, ResourceStamps, ScriptReply
 
 Source = str | bytes | Script | AsyncScript
 
@@ -25,46 +25,52 @@ Source = str | bytes | Script | AsyncScript
 class Scripts:
     """Builds the script requests of one handle and reads their replies, without I/O."""
 
-    def __init__(self, stamps: Stamps, allowed: AllowedKeys, encoder: Encoder) -> None:
-        self._stamps, self._allowed, self._encoder = stamps, allowed, encoder
+    def __init__(self, encoder: Encoder) -> None:
+        self._encoder = encoder
         # Keeps a call by another process with the same stamp from being mistaken for a retry.
         self._nonce = secrets.token_bytes(16)
 
     def prepare(
-        self, source: Source, keys: Iterable[object], args: Iterable[object], retry: object
-    ) -> Callable[[], Change]:
-        """Validate the arguments and return a request factory. Call the factory with the request lock held."""
-        resource, stamps = self._allowed.resource, self._stamps
+        self, claims: Claims, source: Source, keys: Iterable[object], args: Iterable[object]
+    ) -> Callable[[ResourceStamps], Change]:
+        """Validate the arguments and return a function that builds the request from its stamps."""
         text = source.script if isinstance(source, Script | AsyncScript) else source
         if not isinstance(text, str | bytes) or any(isinstance(each, str | bytes | int) for each in (keys, args)):
             raise TypeError("run_script() takes the Lua source, a list of keys and a list of arguments")
         [code], names, values = ([bytes(self._encoder.encode(v)) for v in each] for each in ([text], keys, args))
         for name in names:
-            if why := self._allowed.rejection_reason(name):
-                raise ReceiverError(resource, f"{resource!r}: {why}. Nothing was sent")
-        stamps.check()  # check first, because taking the lock could deadlock after a fork
-        if retry is not None:
-            if not isinstance(retry, OutcomeUnknown) or (retry.resource, retry.stamp.token) != (resource, stamps.token):
-                raise ValueError("retry must be the OutcomeUnknown error that this handle raised for the script")
-            if not is_numbered(retry.stamp):
-                why = "a script without a request number, such as a delegate's, could run twice if it were retried"
-                raise ReceiverError(resource, f"{resource!r}: {why}. Read the keys to find out whether it ran")
+            if why := claims.allowed.rejection_reason(name):
+                claims.reject(why)
         script = fenced_script(code)
-        identity = [script.sha.encode(), self._nonce if stamps._may_collide else b""]  # affects only the digest
+        identity = [script.sha.encode(), self._nonce if claims.may_collide else b""]  # affects only the digest
         payload = pack_list([pack_list([*map(pack_text, each)]) for each in (names, values, identity)])
-        return lambda: Change(
-            resource, Action.CHANGE, retry.stamp if retry else stamps.take(), payload, True, tuple(names), script=script
-        )
 
-    def result(self, reply: Reply) -> Any:
+        def request(stamps: ResourceStamps) -> Change:
+            (resource, stamp), *also = stamps.items()
+            return Change(resource, Action.CHANGE, stamp, payload, True, tuple(names), script=script, also=tuple(also))
+
+        return request
+
+    def result(self, claims: Claims, reply: Reply) -> Any:
         """Return the script's result or raise its error. Call this after releasing the request lock."""
         # An error raised under that lock could cause the request number to be reused, but a failed script consumes it.
         assert isinstance(reply, ScriptReply)
         if reply.duplicate:
-            self._stamps._note_duplicate(self._allowed.resource)
+            claims.note_duplicate()
         succeeded, *values = reply.outcome
         if not succeeded:
             error = ResponseError(values[0].decode(errors="replace").removeprefix("ERR "))
             error.add_note("Redis does not roll back scripts: any writes before this error remain.")
             raise error
         return decode_reply(values[0], self._encoder) if values else None  # Lua omits a trailing nil
+
+
+def stamps_to_resend(claims: Claims, retry: object) -> ResourceStamps:
+    """Validate the ``retry`` argument of ``run_script``, and return the stamps of the first attempt."""
+    stamps = (retry._stamps or {retry.resource: retry.stamp}) if isinstance(retry, OutcomeUnknown) else {}
+    if next(iter(stamps), None) != claims.resource or not claims.issued(stamps):
+        raise ValueError("retry must be the OutcomeUnknown error that this handle raised, with the same also= handles")
+    if not all(map(is_numbered, stamps.values())):
+        why = "a script without a request number, such as a delegate's, could run twice if it were retried"
+        raise ReceiverError(claims.resource, f"{claims.resource!r}: {why}. Read the keys to find out whether it ran")
+    return stamps

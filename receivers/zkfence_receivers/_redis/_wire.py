@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, TypeAlias, TypeVar
 
-from .._receiver import Request
-from ..words import Mark, MarkCorrupt, Mode, StoreFailed, Token, Verdict
+from .._receiver import FORGOTTEN, FORGOTTEN_ADVICE, Request
+from ..words import Mark, MarkCorrupt, Mode, Stamp, StoreFailed, Token, Verdict
 
 T = TypeVar("T")
 
@@ -49,8 +49,13 @@ _MODES: Final = {
 def arguments(request: Request) -> tuple[bytes, bytes, bytes]:
     """Return the call's ``mode``, ``sender`` and ``number`` arguments."""
     stamp = request.stamp
-    number = b"" if stamp.op is None else b"%d %b" % (stamp.op, request.digest.encode())
-    return _MODES[stamp.mode, request.claimed], _sender(stamp.token, stamp.lock, stamp.holder), number
+    return _MODES[stamp.mode, request.claimed], *stamp_arguments(stamp, "" if stamp.op is None else request.digest)
+
+
+def stamp_arguments(stamp: Stamp, digest: str) -> tuple[bytes, bytes]:
+    """Return the ``sender`` and ``number`` arguments."""
+    number = b"" if stamp.op is None else b"%d %b" % (stamp.op, digest.encode())
+    return _sender(stamp.token, stamp.lock, stamp.holder), number
 
 
 @lru_cache(maxsize=1000)
@@ -59,11 +64,13 @@ def _sender(token: int, lock: str, holder: str) -> bytes:
     return b"%d %d %d %b %b" % (token, len(lock_bytes), len(holder_bytes), lock_bytes, holder_bytes)
 
 
+ALSO: Final = b"also"  # starts a response that wraps the rejection by an additional resource; see claims.lua
 _ADMITTED: Final = b"admitted"
 _WITH_REPLY: Final = frozenset({"read", "delete", "change"})  # actions that return a value when admitted
 _NOT_DONE: Final = frozenset(
     [verdict.value.encode() for verdict in Verdict if verdict is not Verdict.ADMITTED]
     + [b"mark-corrupt", b"wrong-type", b"invalid-token", b"invalid-stamp", b"invalid-request", b"not-done", b"changed"]
+    + [ALSO]
 )
 
 
@@ -97,7 +104,7 @@ def read_result(resource: str, response: object) -> CallResult:
     word = (head or b"").decode(errors="replace")
     reason = b" ".join(text for text in rest if text is not None).decode(errors="replace")
     if word == "mark-corrupt":
-        raise MarkCorrupt(resource, reason)
+        raise MarkCorrupt(resource, reason, *([FORGOTTEN_ADVICE] if reason == FORGOTTEN else []))
     if word == "wrong-type":
         raise StoreFailed(
             resource,

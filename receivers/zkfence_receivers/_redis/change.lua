@@ -15,7 +15,7 @@ local function read_back_of(command)
   return COUNTERS[command[1]] and {'GET', command[2]} or command[1] == 'HINCRBY' and {'HGET', command[2], command[3]}
 end
 
-local function validate_payload(change, payload, mark)
+local function validate_payload(change, payload, marks)
   if type(change) ~= 'table' or type(change[1]) ~= 'number' or type(change[2]) ~= 'table' then
     return 'the payload must be MessagePack of [limit, [[name, argument, ...], ...]]'
   end
@@ -25,20 +25,22 @@ local function validate_payload(change, payload, mark)
       return 'each command must be [name, argument, ...]'
     end
   end
-  if payload:find(mark, 1, true) then -- fast check; the match may be only a substring of an argument
-    for _, command in ipairs(change[2]) do
-      for _, argument in ipairs(command) do
-        if argument == mark then
-          return "commands must not access the mark's key"
+  for _, mark in ipairs(marks) do
+    if payload:find(mark[1], 1, true) then -- fast check; the match may be only a substring of an argument
+      for _, command in ipairs(change[2]) do
+        for _, argument in ipairs(command) do
+          if argument == mark[1] then
+            return "commands must not access the mark's key"
+          end
         end
       end
     end
   end
 end
 
-local function read_change(payload, keys)
+local function read_change(payload, marks)
   local read, change = pcall(cmsgpack.unpack, payload or '')
-  local problem = validate_payload(read and change, payload, keys[1])
+  local problem = validate_payload(read and change, payload, marks)
   if problem then
     return nil, {'invalid-request', problem}
   end
@@ -147,11 +149,11 @@ local function run(commands, uses, log, replies)
 end
 
 define('change', {}, function(keys, argv)
-  local after, response = judge('change', keys, argv)
+  local marks, response = judge_all(keys, argv)
   if response then
     return response
   end
-  local change, refused = read_change(argv[4], keys)
+  local change, refused = read_change(argv[4], marks)
   if refused then
     return refused
   end
@@ -159,7 +161,7 @@ define('change', {}, function(keys, argv)
   if blocked then
     return {'not-done', tostring(blocked), reason}
   end
-  local log, replies = {limit = change.limit, size = 0, copied = {}, current = 0, placeholder = after}, {}
+  local log, replies = {limit = change.limit, size = 0, copied = {}, current = 0, placeholder = marks[1][2]}, {}
   local finished, caught = pcall(run, change.commands, uses_of(change, keys), log, replies)
   if not finished then
     local err = message_of(caught)
@@ -171,7 +173,7 @@ define('change', {}, function(keys, argv)
     return {'not-done', tostring(log.current), err}
   end
   local packed = cmsgpack.pack(replies)
-  local unsaved = save(keys[1], with_reply(after, argv, packed))
+  local unsaved = save_all(marks, argv, packed)
   if unsaved then
     return half_done(unsaved)
   end

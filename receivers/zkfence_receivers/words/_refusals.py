@@ -262,14 +262,18 @@ class OutcomeUnknown(ReceiverError):
     ``stamp`` is the request's stamp and ``reason`` the cause. After a claim, claim again. A numbered change can be
     retried with the same payload and stamp (``apply_stamped``), and is applied at most once. Alternatively, claim again
     and read: without the claim, the change could still arrive after the read. Do not retry a change without ``op``;
-    read the resource instead.
+    read the resource instead. A Redis script is retried with ``retry=``, and a pipeline with ``resend()``.
     """
 
+    _stamps: dict[str, Stamp] | None = None  # of a Redis script or pipeline: the stamp for each of its resources
+
     def __init__(
-        self, resource: str, stamp: Stamp, reason: str, *, claiming: bool = False, block: bool = False
+        self, resource: str, stamp: Stamp, reason: str, *, claiming: bool = False, block: bool = False, advice: str = ""
     ) -> None:
-        """Pass ``block=True`` if the request was a transaction block, which cannot be resent."""
-        if block:
+        """Pass ``block=True`` for a transaction block, and ``advice`` if a change is not retried like a write."""
+        if advice:
+            what = "the change"
+        elif block:
             what, advice = "the block", "check whether its changes were committed before you retry"
         elif claiming:
             what, advice = "the claim", "claim again"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterator
+from itertools import count
 
 import pytest
 import redis
@@ -15,6 +16,7 @@ from redis.crc import key_slot
 from redis.retry import Retry
 
 from zkfence_receivers import OutcomeUnknown, ReceiverError, RedisReceiver, StaleToken, StoreFailed, UnsafeStore, aio
+from zkfence_receivers._health import check_health
 from zkfence_receivers._redis import _connections
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster, LocalRedisSentinel
@@ -65,6 +67,33 @@ def test_cluster_user_needs_no_access_to_floors(cluster: LocalRedisCluster, pref
         handle = RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
         handle.write(b"data")
         assert handle.read() == b"data"
+
+
+def test_checks_fail_if_cluster_holds_floors(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
+    async def check_async() -> None:
+        async with redis.asyncio.RedisCluster(host=cluster.nodes[0].host, port=cluster.nodes[0].port) as connection:
+            await aio.RedisReceiver(connection, prefix=prefix).check()
+
+    store = RedisReceiver(client, prefix=prefix, durability="asserted")
+    checks = [store.check, lambda: check_health(store), lambda: asyncio.run(check_async())]
+    client.set(f"{prefix}:{{}}:floors", '{"ns/order-": "8"}')
+    for check in checks:
+        with pytest.raises(UnsafeStore, match="accepts stale writes"):
+            check()
+    client.delete(f"{prefix}:{{}}:floors")
+    for check in checks:
+        check()
+
+
+def test_change_of_several_resources_needs_one_slot(client: RedisCluster, prefix: str) -> None:
+    store = RedisReceiver(client, prefix=prefix)
+    twin = next(name for number in count() if key_slot((name := f"r{number}").encode()) == key_slot(b"a"))
+    a, b, same_slot = (store.claim(name, stamp(7)) for name in ("a", "b", twin))
+    with pytest.raises(ReceiverError, match="one lock and one resource for both"):
+        a.run_script("return 1", also=[b])
+    with a.pipeline(also=[same_slot]) as pipe:
+        pipe.incr(a.key("n")).incr(same_slot.key("n"))
+    assert (pipe.results, store.mark(twin).written, store.mark("b").written) == ([1, 1], 7, None)
 
 
 def test_resources_span_nodes_and_each_uses_one_slot(

@@ -102,7 +102,7 @@ class RedisHarness(Harness):
             pipe = store._handle(resource, Stamps(stamp)).pipeline()
             pipe._begin()
             pipe.set(self._key(resource), payload)
-            return store.perform(replace(pipe._request(stamp), claimed=False))
+            return store.perform(replace(pipe._request(), claimed=False))
 
     @contextlib.contextmanager
     def failing(self, resource: str) -> Iterator[None]:

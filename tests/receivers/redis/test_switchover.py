@@ -51,6 +51,12 @@ def test_demoted_master_serves_no_request(server, name, protocol):
             REQUESTS[name](store)
 
 
+def test_error_for_replica_does_not_offer_to_skip_checks(server):
+    with demoted(server), server.client() as client, pytest.raises(UnsafeStore, match="it is a replica") as rejected:
+        RedisReceiver(client).claim("r", Grant(7))
+    assert "asserted" not in str(rejected.value)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["blocking", "asyncio"])
 @pytest.mark.parametrize("name", REQUESTS)

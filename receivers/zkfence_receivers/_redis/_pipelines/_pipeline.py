@@ -7,9 +7,9 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from ..._receiver import Reply, Request
-from ...words import ReceiverError, Stamp, Stamps
+from ...words import ReceiverError
 from ...words._stamp import is_numbered
-from .._keys import AllowedKeys
+from .._claims import Claims
 from .._protocol import Change
 from ._recorder import Encoder, PipelineState, Recorder
 from ._request import read_results, to_request
@@ -19,11 +19,11 @@ MAX_UNDO_LIMIT: Final = 2**32 - 1
 
 
 class PipelineBase(Recorder):
-    def __init__(self, stamps: Stamps, allowed: AllowedKeys, encoder: Encoder, undo_limit: int) -> None:
+    def __init__(self, claims: Claims, encoder: Encoder, undo_limit: int) -> None:
         if type(undo_limit) is not int or not 0 <= undo_limit <= MAX_UNDO_LIMIT:
             raise ValueError(f"undo_limit must be a number of bytes from 0 to 2**32-1, got {undo_limit!r}")
-        super().__init__(allowed, encoder)
-        self._stamps = stamps
+        super().__init__(claims.allowed, encoder)
+        self._claims = claims
         self._undo_limit = undo_limit
         self._sent: Change | None = None
         self._results: list[Any] | None = None
@@ -38,7 +38,7 @@ class PipelineBase(Recorder):
     def _begin(self) -> None:
         if self._state is not PipelineState.NEW:
             self._reject("a pipeline cannot be reused; call handle.pipeline() again")
-        self._stamps.check()
+        self._claims.check()
         self._state = PipelineState.OPEN
 
     def _end(self, failed: bool) -> bool:
@@ -50,15 +50,15 @@ class PipelineBase(Recorder):
             self._results = []
         return bool(self._recorded)
 
-    def _request(self, stamp: Stamp) -> Change:
-        unique = self._stamps._may_collide
-        self._sent = to_request(self._recorded, self._allowed, self._undo_limit, stamp, unique=unique)
+    def _request(self) -> Change:
+        stamps, unique = self._claims.take(), self._claims.may_collide
+        self._sent = to_request(self._recorded, self._allowed, self._undo_limit, stamps, unique=unique)
         return self._sent
 
     def _previous_request(self) -> Change:
         if self._sent is None:
             self._reject("cannot resend a pipeline that was never sent")
-        if not is_numbered(self._sent.stamp):
+        if not all(map(is_numbered, self._sent.stamps.values())):
             self._reject(
                 "a pipeline without a request number, such as a delegate's, cannot be resent because it could be "
                 "applied twice. Read the keys to find out whether it was applied"
@@ -68,7 +68,7 @@ class PipelineBase(Recorder):
     def _store_results(self, reply: Reply) -> list[Any]:
         assert reply.data is not None
         if reply.duplicate:
-            self._stamps._note_duplicate(self._allowed.resource)
+            self._claims.note_duplicate()
         self._results = read_results(reply.data, self._recorded, self._encoder)
         return self._results
 
@@ -76,15 +76,8 @@ class PipelineBase(Recorder):
 class Pipeline(PipelineBase):
     """Queues redis-py commands and applies them atomically. See `zkfence_receivers.RedisHandle.pipeline`."""
 
-    def __init__(
-        self,
-        perform: Callable[[Request], Reply],
-        stamps: Stamps,
-        allowed: AllowedKeys,
-        encoder: Encoder,
-        undo_limit: int = DEFAULT_UNDO_LIMIT,
-    ) -> None:
-        super().__init__(stamps, allowed, encoder, undo_limit)
+    def __init__(self, perform: Callable[[Request], Reply], claims: Claims, encoder: Encoder, undo_limit: int) -> None:
+        super().__init__(claims, encoder, undo_limit)
         self._perform = perform
 
     def __enter__(self) -> Self:
@@ -95,16 +88,17 @@ class Pipeline(PipelineBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._end(failed=kind is not None):
-            self._stamps.check()  # check first, because taking the lock could deadlock after a fork
-            with self._stamps.turn:
-                self._store_results(self._perform(self._request(self._stamps.take())))
+            self._claims.check()
+            with self._claims.turn():
+                self._store_results(self._perform(self._request()))
 
     def resend(self) -> list[Any]:
         """Retry after `OutcomeUnknown` and return the results. The pipeline is applied at most once.
 
         Raises `OutOfOrder` if a later request of the grant has been accepted, and `AlreadyApplied` if the first attempt
-        succeeded but its results exceeded 256 bytes.
+        succeeded but its results exceeded 256 bytes. After any other error, the outcome of the first attempt remains
+        unknown. With ``also``, a retry that fails or is rejected therefore raises `OutcomeUnknown` again.
         """
         request = self._previous_request()
-        with self._stamps.turn:
+        with self._claims.retrying(request.stamps), self._claims.turn():
             return self._store_results(self._perform(request))

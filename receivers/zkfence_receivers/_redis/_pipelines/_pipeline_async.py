@@ -7,10 +7,8 @@ from types import TracebackType
 from typing import Any, Self
 
 from ..._receiver import Reply, Request
-from ..._receiver_async import turn_of
-from ...words import Stamps
-from .._keys import AllowedKeys
-from ._pipeline import DEFAULT_UNDO_LIMIT, PipelineBase
+from .._claims import Claims
+from ._pipeline import PipelineBase
 from ._recorder import Encoder
 
 
@@ -18,14 +16,9 @@ class Pipeline(PipelineBase):
     """A fenced pipeline for ``async with``. Do not await its commands: they are sent when the block exits."""
 
     def __init__(
-        self,
-        perform: Callable[[Request], Awaitable[Reply]],
-        stamps: Stamps,
-        allowed: AllowedKeys,
-        encoder: Encoder,
-        undo_limit: int = DEFAULT_UNDO_LIMIT,
+        self, perform: Callable[[Request], Awaitable[Reply]], claims: Claims, encoder: Encoder, undo_limit: int
     ) -> None:
-        super().__init__(stamps, allowed, encoder, undo_limit)
+        super().__init__(claims, encoder, undo_limit)
         self._perform = perform
 
     async def __aenter__(self) -> Self:
@@ -36,12 +29,13 @@ class Pipeline(PipelineBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._end(failed=kind is not None):
-            self._stamps.check()  # check first, because taking the lock could deadlock after a fork
-            async with turn_of(self._stamps):
-                self._store_results(await self._perform(self._request(self._stamps.take())))
+            self._claims.check()
+            async with self._claims.async_turn():
+                self._store_results(await self._perform(self._request()))
 
     async def resend(self) -> list[Any]:
         """Retry after `OutcomeUnknown` or a cancellation. Results and errors are those of the blocking pipeline."""
         request = self._previous_request()
-        async with turn_of(self._stamps):
-            return self._store_results(await self._perform(request))
+        with self._claims.retrying(request.stamps):
+            async with self._claims.async_turn():
+                return self._store_results(await self._perform(request))

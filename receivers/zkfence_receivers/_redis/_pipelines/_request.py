@@ -10,9 +10,9 @@ from typing import Any, Final, cast
 
 import redis
 
-from ...words import Action, Stamp
+from ...words import Action
 from .._keys import AllowedKeys
-from .._protocol import Change
+from .._protocol import Change, ResourceStamps
 from ._commands import NONE
 from ._msgpack import Unpacked, pack_integer, pack_list, pack_text, unpack
 from ._recorder import Encoder, RecordedCommand
@@ -36,7 +36,7 @@ class UniqueChange(Change):
 
 
 def to_request(
-    recorded: Sequence[RecordedCommand], allowed: AllowedKeys, undo_limit: int, stamp: Stamp, *, unique: bool = False
+    recorded: Sequence[RecordedCommand], allowed: AllowedKeys, undo_limit: int, stamps: ResourceStamps, *, unique: bool
 ) -> Change:
     """Combine the commands into one request. change.lua documents the payload."""
     plan = _plan(recorded)
@@ -54,7 +54,8 @@ def to_request(
     )
     names = tuple(each.parser for each in recorded)
     kind = UniqueChange if unique else Change
-    return kind(allowed.resource, Action.CHANGE, stamp, payload, True, keys, names)
+    (resource, stamp), *also = stamps.items()
+    return kind(resource, Action.CHANGE, stamp, payload, True, keys, names, also=tuple(also))
 
 
 @dataclass(frozen=True, slots=True)
