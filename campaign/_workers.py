@@ -16,7 +16,8 @@ from zkfence_receivers.testing._process import ServerProcess, Workspace
 
 ROOT: Final = Path(__file__).parents[1]
 # The programs that get an extra worker of each release. 0.2.0 has no temporary locks or floors, and 0.3.0 uses both.
-_EARLIER_RELEASES: Final = {"0.2.0": ("orders",), "0.3.0": ("orders", "carts")}
+# 0.4.0 can change only one Redis resource at a time.
+_EARLIER_RELEASES: Final = {"0.2.0": ("orders",), "0.3.0": ("orders", "carts"), "0.4.0": ("warehouses",)}
 
 
 def packages_of(checkout: Path) -> list[Path]:

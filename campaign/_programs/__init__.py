@@ -15,6 +15,7 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
     "psycopg2": "postgres",
     "rogue": "postgres",
     "mariadb": "mariadb",
+    "warehouses": "redis",
     "pool": "redis",
     "fcall": "redis",
     "orders": "postgres",
@@ -25,8 +26,8 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
 }
 """Maps each program to the store that it requires."""
 
-BANKING: Final = ("transfer", "psycopg2", "rogue", "mariadb")
-"""The programs that use the protected tables in `_bank`."""
+BANKING: Final = ("transfer", "psycopg2", "rogue", "mariadb", "warehouses")
+"""The programs that use the accounts in `_bank`."""
 
 UNFENCED: Final = "run"
 """The program that must never be paused.

@@ -1,16 +1,18 @@
-"""Accounts in protected tables, which several programs share. Each account has a lock of the same name.
+"""Accounts in protected tables or in Redis, which several programs share. Each has a lock of the same name.
 
 A transfer moves money between the program's own account and a random other one, and adds a posting to each.
 """
 
 from __future__ import annotations
 
+import json
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 
 import psycopg
+import redis
 
 from zkfence_receivers import MySQLReceiver, PostgresReceiver
 
@@ -21,6 +23,7 @@ from . import BANKING, PROGRAMS
 ACCOUNTS: Final = tuple(f"account-{name}" for name in (*BANKING, *range(4)))
 OPENING_BALANCE: Final = 10**9
 NOT_FENCED: Final = "ZK001"  # the SQLSTATE of a write that a protected table rejects
+POSTINGS_KEY: Final = "postings"  # in Redis, a list of JSON arrays
 
 _TABLES: Final = {
     "accounts": "account varchar(64) PRIMARY KEY, balance bigint NOT NULL",
@@ -52,6 +55,11 @@ def account_of(program: str) -> str:
     return f"account-{program}"
 
 
+def balance_key(account: str) -> str:
+    """Return the Redis hash whose fields ``available`` and ``reserved`` add up to the account's balance."""
+    return f"balance/{account}"
+
+
 def random_amount() -> int:
     """Return an amount from a wide range, so that two errors are unlikely to cancel out."""
     return random.randint(1, 10**6)  # noqa: S311
@@ -62,6 +70,11 @@ def post(cursor: Any, posting: Posting) -> None:
 
 
 def create(options: WorkerOptions, store: str, *, triggers: bool) -> None:
+    if store == "redis":
+        with closing(_connect(options, store)) as client:
+            for name in ACCOUNTS:
+                client.hset(balance_key(name), mapping={"available": OPENING_BALANCE, "reserved": 0})
+        return
     with closing(_connect(options, store)) as connection:
         cursor = connection.cursor()
         for table, columns in _TABLES.items():
@@ -81,6 +94,9 @@ def create(options: WorkerOptions, store: str, *, triggers: bool) -> None:
 
 def read(options: WorkerOptions, store: str) -> Books:
     with closing(_connect(options, store)) as connection:
+        if store == "redis":
+            sums = {name: sum(map(int, connection.hvals(balance_key(name)))) for name in ACCOUNTS}
+            return Books(sums, [Posting(*json.loads(each)) for each in connection.lrange(POSTINGS_KEY, 0, -1)])
         cursor = connection.cursor()
         cursor.execute("SELECT account, balance FROM accounts")
         balances = dict(cursor.fetchall())
@@ -89,6 +105,8 @@ def read(options: WorkerOptions, store: str) -> Books:
 
 
 def _connect(options: WorkerOptions, store: str) -> Any:
+    if store == "redis":
+        return redis.Redis.from_url(options.stores[store])
     if store == "mariadb":
         return MySQLReceiver(options.stores[store])._connect()
     return psycopg.connect(options.stores[store])
