@@ -287,6 +287,7 @@ class Holding:
     def stamps(self, resource: str) -> Stamps:
         """Return this token's request counter for ``resource``, creating it on first use."""
         check_name(resource, "resource")
+        notice_fork()
         with self.session.holdings_lock:
             if self._stamps is None:
                 self._stamps = {}
