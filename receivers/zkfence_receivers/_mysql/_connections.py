@@ -161,6 +161,15 @@ class MySQLSession:
         sock: Any = getattr(self._connection, "_sock", self._connection)  # mysqlclient's connection has fileno()
         return sock is not None and not is_readable(sock)
 
+    def try_connect(self) -> bool:
+        """Open a connection unless the current one is alive, and return whether that succeeded."""
+        try:
+            if not self.is_alive():
+                self._open()
+        except Unreachable:
+            return False
+        return True
+
     def named_lock(self, resource: str, timeout: int, *, hold: bool) -> str:
         """Return an SQL condition that waits for the resource's named lock. If ``hold`` is true, the lock is kept.
 
@@ -312,22 +321,26 @@ class MySQLSessionPool:
         After any exception other than `ReceiverError`, the session is closed, because a response may be pending.
         """
         with self.limit.slot(resources) as slot:
-            session, usable = self._take(for_users), False
-            try:
-                if session.opened <= max(self._discarded, time.monotonic() - LIFETIME):
-                    session.close()
-                if session.for_users != for_users:
-                    session.convert(for_users=for_users)
-                slot.is_idle = lambda: session.watch.is_idle
-                yield session
-                usable = True
-            except Exception as error:
-                if is_unusable_server(error):
-                    self._discarded = time.monotonic()
-                usable = isinstance(error, ReceiverError) and session.roll_back()
-                raise
-            finally:
-                self._release(session, usable)
+            while True:
+                session, usable = self._take(for_users), False
+                try:
+                    if session.opened <= max(self._discarded, time.monotonic() - LIFETIME):
+                        session.close()
+                    if session.for_users != for_users:
+                        session.convert(for_users=for_users)
+                    if not slot.is_extra or session.try_connect():
+                        slot.is_idle = lambda: session.watch.is_idle  # noqa: B023  # the loop ends here
+                        yield session
+                        usable = True
+                        return
+                except Exception as error:
+                    if is_unusable_server(error):
+                        self._discarded = time.monotonic()
+                    usable = isinstance(error, ReceiverError) and session.roll_back()
+                    raise
+                finally:
+                    self._release(session, usable)
+                self.limit.wait_again(slot)
 
     def close(self) -> None:
         notice_fork()

@@ -19,7 +19,7 @@ from psycopg_pool import ConnectionPool
 
 from .._shared._fork import notice_fork, register_fork_hook
 from .._shared._secrets import Renewable
-from .._sql._connection_limit import ConnectionLimit
+from .._sql._connection_limit import ConnectionLimit, Slot
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
@@ -380,6 +380,15 @@ class BorrowedConnection:
             raise Unreachable(error) from error
         self._autocommit, self._user = connection.autocommit, None
         return connection
+
+
+def connect_if_extra(limit: ConnectionLimit, slot: Slot, connect: Callable[[], object]) -> None:
+    """Connect now if the request started only because the limit had risen, and wait for another slot if that fails."""
+    while slot.is_extra:
+        with contextlib.suppress(Unreachable):
+            connect()
+            return
+        limit.wait_again(slot)
 
 
 def drive(steps: Steps[T], execute: Callable[[Step], list[Result]]) -> T:

@@ -20,7 +20,7 @@ from .._sql._orm import DjangoConnection, Joined, SqlAlchemySession, orm_block, 
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _health, _protected_tables, _retirement
-from ._connections import BorrowedConnection, DatabaseArg, connections_of, drive, limit_of
+from ._connections import BorrowedConnection, DatabaseArg, connect_if_extra, connections_of, drive, limit_of
 from ._drivers import status_of
 from ._orm_connection import JoinedConnection
 from ._protocol import PostgresProtocol
@@ -246,9 +246,10 @@ class PostgresReceiver(Receiver):
         self._run(self._protocol.check_routing())
 
     def _run(self, steps: Steps[T], *locks: str) -> T:
-        with self._limit.slot(locks):
+        with self._limit.slot(locks) as slot:
             borrowed = BorrowedConnection(self._connections)
             try:
+                connect_if_extra(self._limit, slot, borrowed.get)
                 return drive(steps, borrowed.execute)
             finally:
                 borrowed.finish()
@@ -268,6 +269,7 @@ class PostgresReceiver(Receiver):
         with self._limit.slot(resources, counted=joined is None) as slot:
             runner = JoinedConnection(joined, source) if joined else BorrowedConnection(source)
             try:
+                connect_if_extra(self._limit, slot, runner.get)
                 block = drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = runner.get()
                 lent = runner.lend(connection)

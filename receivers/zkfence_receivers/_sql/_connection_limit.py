@@ -19,21 +19,24 @@ _DEFAULT_LIMIT: Final = 10
 _CEILING: Final = 40  # for the default limit; two processes stay below PostgreSQL's default of 100 connections
 _CHECK_INTERVAL: Final = 0.1  # seconds
 _IDLE_CHECKS: Final = 5  # counting checks instead of time ignores pauses of the whole process
+_GROWTH_PAUSE: Final = 5.0  # seconds; shorter than the default idle_timeout, in case the open blocks are deadlocked
 # Requests for one resource run one at a time in the database, so more connections would only wait for its mark.
 _PER_RESOURCE: Final = 3
 
 
-class _Slot:
+class Slot:
     def __init__(self, resources: Collection[str]) -> None:
         self.resources = resources
         self.in_use = False
-        self.outer: _Slot | None = None
-        self.nested: set[_Slot] = set()
+        self.is_extra = False  # granted while the limit was raised; see `ConnectionLimit.wait_again`
+        self.deadline = math.inf  # for all waits of a blocking request
+        self.outer: Slot | None = None
+        self.nested: set[Slot] = set()
         # A block replaces this with a function that returns whether it is open and not waiting for the server.
         self.is_idle: Callable[[], bool] = lambda: False
 
 
-_current: Final[ContextVar[weakref.ref[_Slot] | None]] = ContextVar("zkfence_slot", default=None)
+_current: Final[ContextVar[weakref.ref[Slot] | None]] = ContextVar("zkfence_slot", default=None)
 
 
 class ConnectionLimit:
@@ -44,7 +47,8 @@ class ConnectionLimit:
 
     Waiting threads can also deadlock with the open blocks, if those need a thread of the same pool to continue, as in
     a FastAPI dependency. The default limit therefore rises while blocking requests wait and every block stays idle in
-    the client. It falls back once nothing waits. A slow server never raises it.
+    the client. It falls back once nothing waits. A slow server never raises it. Blocks that are merely slow look
+    the same as deadlocked ones, so a request must not fail just because the server rejects an extra connection.
     """
 
     def __init__(self, limit: int | None, timeout: float, *, enforced: bool = True) -> None:
@@ -60,35 +64,52 @@ class ConnectionLimit:
 
     def reset_after_fork(self) -> None:
         self._lock = threading.RLock()  # a signal handler or a finalizer may make a request
-        self._taken: weakref.WeakSet[_Slot] = weakref.WeakSet()  # weak, in case a signal interrupts the release
-        self._waiting: dict[_Slot, Callable[[], object]] = {}
+        self._taken: weakref.WeakSet[Slot] = weakref.WeakSet()  # weak, in case a signal interrupts the release
+        self._waiting: dict[Slot, Callable[[], object]] = {}
         self.limit = self._normal
         self._idle_checks, self._checked = 0, -math.inf
 
     @contextmanager
-    def slot(self, resources: Collection[str] = (), *, counted: bool = True) -> Iterator[_Slot]:
+    def slot(self, resources: Collection[str] = (), *, counted: bool = True) -> Iterator[Slot]:
         """Hold a slot for a request that locks the marks of ``resources``.
 
         Pass ``counted=False`` for the user's own connection. That takes no slot, but nested requests still do not wait.
         """
-        slot = _Slot(resources)
+        slot = Slot(resources)
         try:
             if not self._enter(slot, counted):
                 ready = threading.Event()
                 self._queue(slot, ready.set)
-                deadline = time.monotonic() + self._timeout
-                interval = _CHECK_INTERVAL * (1 + len(self._waiting) // _CEILING)  # keeps a long queue cheap
-                while not ready.wait(min(interval, deadline - time.monotonic())):
-                    if time.monotonic() >= deadline:
-                        raise self._busy(resources)
-                    self._grow_if_starved()
+                self._wait(slot, ready)
             yield slot
         finally:
             self._leave(slot)
 
+    def wait_again(self, slot: Slot) -> None:
+        """Give up an extra slot for which no connection could be opened, and wait at the front of the queue.
+
+        A request with an extra slot must connect before it does anything else. Any failure counts, because PostgreSQL
+        reports its limits without an error code. If the server is down, the request fails once it has a normal slot.
+        """
+        ready = threading.Event()
+        with self._lock:
+            self._taken.discard(slot)
+            self.limit, self._idle_checks, self._checked = self._normal, 0, time.monotonic() + _GROWTH_PAUSE
+            self._waiting = {slot: ready.set, **self._waiting}
+            self._wake_waiters()
+        self._wait(slot, ready)
+
+    def _wait(self, slot: Slot, ready: threading.Event) -> None:
+        slot.deadline = min(slot.deadline, time.monotonic() + self._timeout)
+        interval = _CHECK_INTERVAL * (1 + len(self._waiting) // _CEILING)  # keeps a long queue cheap
+        while not ready.wait(min(interval, slot.deadline - time.monotonic())):
+            if time.monotonic() >= slot.deadline:
+                raise self._busy(slot.resources)
+            self._grow_if_starved()
+
     @asynccontextmanager
     async def async_slot(self, resources: Collection[str] = (), *, counted: bool = True) -> AsyncIterator[None]:
-        slot = _Slot(resources)
+        slot = Slot(resources)
         try:
             if not self._enter(slot, counted):
                 ready, loop = asyncio.Event(), asyncio.get_running_loop()
@@ -102,7 +123,7 @@ class ConnectionLimit:
         finally:
             self._leave(slot)
 
-    def _enter(self, slot: _Slot, counted: bool) -> bool:
+    def _enter(self, slot: Slot, counted: bool) -> bool:
         """Return whether the request may start now. This keeps FIFO order, as freed slots go to waiters first."""
         notice_fork()  # every request passes here before it takes a connection
         if (reference := _current.get()) and (outer := reference()) and outer.in_use:
@@ -115,22 +136,23 @@ class ConnectionLimit:
         with self._lock:
             return not (counted and self._enforced) or self._take(slot)
 
-    def _take(self, slot: _Slot) -> bool:
+    def _take(self, slot: Slot) -> bool:
         if len(self._taken) >= self.limit:
             return False
         if len(self._taken) >= self._per_resource:
             for name in slot.resources:
                 if sum(name in other.resources for other in self._taken) >= self._per_resource:
                     return False
+        slot.is_extra = self.limit > self._normal
         self._taken.add(slot)
         return True
 
-    def _queue(self, slot: _Slot, wake: Callable[[], object]) -> None:
+    def _queue(self, slot: Slot, wake: Callable[[], object]) -> None:
         with self._lock:
             self._waiting[slot] = wake
             self._wake_waiters()
 
-    def _leave(self, slot: _Slot) -> None:
+    def _leave(self, slot: Slot) -> None:
         slot.in_use = False
         if slot.outer is not None:
             slot.outer.nested.discard(slot)
