@@ -6,6 +6,7 @@ import contextvars
 import re
 import threading
 import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -13,10 +14,11 @@ import pytest
 from tests.tools.pages import ROOT
 from tests.tools.waiting import eventually
 from zkfence_receivers import Stamp, StoreBusy, Token, aio
+from zkfence_receivers._sql import _connection_limit
 from zkfence_receivers.endpoints import caller
 
 from .orm.tools.databases import MariaDB, Postgres
-from .postgres.tools.bench import LOCK, Grant
+from .postgres.tools.bench import LOCK, Bench, Grant
 
 pytestmark = pytest.mark.slow
 
@@ -183,6 +185,66 @@ def test_default_rises_only_to_ceiling_and_falls_back(db):
             proceed.set()
         assert all(each.result() for each in jobs)
         assert len(set(executor.map(lambda number: job(db, store, number), range(100, 200)))) <= DEFAULT
+
+
+@pytest.fixture
+def limited(db):
+    """Return a function that opens a receiver whose account may have only so many connections."""
+    user = f"u_{uuid.uuid4().hex[:12]}"
+
+    def open_limited(connections, **options):
+        if isinstance(db, Postgres):
+            db.sql(f"CREATE ROLE {user} LOGIN PASSWORD 'secret' CONNECTION LIMIT {connections}")
+            db.sql(f"GRANT pg_read_all_data, pg_write_all_data TO {user}")
+            dsn = f"{db.server.dsn} user={user} password=secret options=-csearch_path={db.schema}"
+            return Bench.open(db, dsn, **options)
+        db.sql(f"CREATE USER {user} IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS {connections}")
+        db.sql(f"GRANT ALL ON {db.database}.* TO {user}")
+        return db.open(lambda: db.connect(user=user, password="secret"), **options)
+
+    return open_limited
+
+
+def test_request_whose_extra_connection_is_rejected_waits_again(db, limited):
+    store, entered, proceed = limited(DEFAULT + 3, **PATIENT), [], threading.Event()
+    limit = store._limit if isinstance(db, Postgres) else store._sessions.limit
+
+    def wait_inside():
+        entered.append(True)
+        assert proceed.wait(90)
+
+    with ThreadPoolExecutor(30) as executor:
+        try:
+            jobs = [executor.submit(job, db, store, number, wait_inside) for number in range(DEFAULT)]
+            eventually(lambda: len(entered) == DEFAULT, "the blocks are open")
+            jobs += [executor.submit(job, db, store, number, wait_inside) for number in range(DEFAULT, 25)]
+            claims = [executor.submit(store.claim, f"c{number}", Grant(7)) for number in range(5)]
+            eventually(lambda: len(entered) > DEFAULT, "the limit rises")
+            eventually(lambda: limit.limit == DEFAULT or any(each.done() for each in jobs), "the limit falls back")
+        finally:
+            proceed.set()
+        assert all(each.result() for each in (*jobs, *claims))
+    assert len(db.things) == 26
+
+
+def test_rejected_request_keeps_its_deadline_and_growth_pauses(db, limited, monkeypatch):
+    monkeypatch.setattr(_connection_limit, "_GROWTH_PAUSE", 1000)
+    store, rejections = limited(DEFAULT, **PATIENT), []
+    limit = store._limit if isinstance(db, Postgres) else store._sessions.limit
+    limit._timeout, wait_again = 60, limit.wait_again
+
+    def shorten_remaining_time(slot):
+        rejections.append(slot)
+        slot.deadline, limit._timeout = time.monotonic() + 2, 1000  # a new deadline would outlast the test
+        wait_again(slot)
+
+    limit.wait_again = shorten_remaining_time
+    with contextlib.ExitStack() as blocks:
+        for number in range(DEFAULT):
+            contextvars.Context().run(blocks.enter_context, store.transaction(f"r{number}", Grant(7)))
+        with pytest.raises(StoreBusy, match="at most 10 connections"):
+            store.mark("other")
+    assert len(rejections) == 1
 
 
 def test_explicit_limit_is_hard_even_if_it_equals_default(db):

@@ -1,0 +1,61 @@
+"""After a fork that skips Python's hooks, as uWSGI's does, the child shares nothing with its parent."""
+
+import contextlib
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.tools.tiers import slow
+
+from .orm.tools.databases import MariaDB, Postgres
+from .tools.store_urls import url_of
+
+
+def run(scenario, *arguments):
+    command = [sys.executable, Path(__file__).with_name("tools") / "forks_in_c.py", scenario, *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=200)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.fixture(params=[Postgres, MariaDB])
+def db(request):
+    with contextlib.closing(request.param(request.getfixturevalue(request.param.server_fixture))) as database:
+        yield database
+
+
+def test_child_neither_uses_nor_closes_parents_sql_connection(db):
+    run("sql_connections_are_not_shared", url_of(db))
+
+
+@pytest.mark.parametrize("db", slow(Postgres), indirect=True)
+def test_child_neither_uses_nor_closes_parents_asyncio_connection(db):
+    run("asyncio_connections_are_not_shared", db.server.dsn, db.schema)
+
+
+@pytest.mark.parametrize("db", [Postgres, *slow(MariaDB)], indirect=True)
+def test_child_cannot_commit_parents_block(db):
+    run("child_cannot_commit_block", url_of(db))
+    assert db.things == {1: 0}
+
+
+def test_child_waits_for_file_lock_that_parent_holds(tmp_path):
+    run("file_lock_excludes_child", tmp_path)
+
+
+def test_sqlite_rejects_child_only_if_it_inherited_a_connection(tmp_path):
+    run("sqlite_works_only_if_no_connection_is_inherited", tmp_path / "shop.db")
+
+
+def test_closing_inherited_sqlite_receiver_loses_no_commit(tmp_path):
+    run("sqlite_child_does_not_delete_newer_log", tmp_path / "shop.db")
+
+
+@pytest.mark.slow
+def test_listener_receives_childs_events():
+    run("listener_runs_in_child")
+
+
+def test_hooks_run_once_before_any_thread_continues():
+    run("hooks_run_once_before_any_thread_continues")
