@@ -9,6 +9,7 @@ import typer
 
 from zkfence_receivers import FileReceiver, Mark, ReceiverError, ZkfenceError
 from zkfence_receivers._files._names import FileNames
+from zkfence_receivers._shared._escapes import escaped
 
 from .._admin._repair import read_namespace_id
 from .._config._settings import Config
@@ -49,7 +50,7 @@ def recover(store: StoreAdapter, config: Config, yes: Yes = False, as_json: Json
                     output.echo(f"adopted {found[0]!r}")
             except ZkfenceError as error:
                 failed[name] = str(error)
-                typer.echo(f"{type(error).__name__}: {error}", err=True)
+                typer.echo(escaped(f"{type(error).__name__}: {error}"), err=True)
     output.print_json({"where": where, "resources": len(names), "adopted": adopted, "failed": failed})
     output.echo(f"{where}: resources checked: {len(names):,}, files adopted: {len(adopted):,}")
     if failed:

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 import typer
 
 from zkfence_receivers import ReceiverError
+from zkfence_receivers._shared._escapes import escaped
 from zkfence_receivers._versions._receiver import VersionedReceiver
 
 from . import _options as options
@@ -50,7 +51,7 @@ def sweep(store: StoreAdapter, retention: Retention = None, as_json: options.Jso
                 removed += receiver._sweep_stored(name)
             except ReceiverError as error:
                 failed[error.resource or name] = str(error)
-                typer.echo(f"{type(error).__name__}: {error}", err=True)
+                typer.echo(escaped(f"{type(error).__name__}: {error}"), err=True)
     output.print_json({"where": where, "resources": len(names), "removed": removed, "failed": failed})
     output.echo(f"{where}: resources swept: {len(names) - len(failed):,}, versions removed: {removed:,}")
     if failed:
