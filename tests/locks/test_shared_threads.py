@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import math
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -172,14 +174,21 @@ def test_error_warns_of_pools_whose_jobs_share_a_context(make: Make, pool: Threa
         pool.submit(make().acquire).result()
 
 
-@pytest.mark.parametrize("overlap", [1, 5])
-def test_long_lived_context_does_not_accumulate_holds(make: Make, overlap: int, monkeypatch) -> None:
-    monkeypatch.setattr(_owner, "_MAX_RECENT", 2)
-    context, held = Context(), deque[zkfence.Grant]()
-    for number in range(40):
-        held.append(context.run(make(name=str(number % 6)).acquire))
-        if len(held) == overlap:
-            held.popleft().release()  # in another context
-    assert sum(map(len, context[_owner._holds])) < 20
-    for grant in held:
-        grant.release()
+def test_context_does_not_keep_released_lock_alive(make: Make) -> None:
+    context = Context()
+    with context.run(make().acquire) as grant:  # released in another context
+        holding = weakref.ref(grant._holding)
+    del grant
+    eventually(lambda: (gc.collect(), holding())[1] is None, "the lock's state is freed", every=0.2)
+
+
+@pytest.mark.parametrize("overlap", [1, 100])
+def test_long_lived_context_does_not_accumulate_holds(overlap: int) -> None:
+    class Hold:
+        pass
+
+    context, held = Context(), deque[Hold](maxlen=overlap)
+    for _ in range(2000):
+        held.append(Hold())
+        context.run(_owner.record_hold, held[-1])
+    assert sum(map(len, context[_owner._holds])) < 2 * overlap + 1
