@@ -67,6 +67,7 @@ NAVIGATION = {
         "security",
         "monitoring",
         "operations",
+        "backups",
         "maintenance",
         "repair",
     ],

@@ -2,26 +2,53 @@
 
 from __future__ import annotations
 
+import os
+import re
 import shlex
 import shutil
 
-import psycopg
+import pytest
 
 import zkfence
-from zkfence_receivers import Token, WrongNamespace
+from zkfence_receivers import MySQLReceiver, PostgresReceiver, SqliteReceiver, Stamp, Token, WrongNamespace
+from zkfence_receivers.words import MAX_TOKEN
 
 from .tools.ledgers import ACCOUNTS
-from .tools.procedures import commands, run
+from .tools.procedures import Operator, commands, run
 
 BUSY, DORMANT = ACCOUNTS[:-8], ACCOUNTS[-8:]
 PAUSED = DORMANT[4]
 
 
 def overestimated_token(dsn: str) -> str:
-    """Follow "Before you repair": take the highest token, and add a million to its epoch."""
-    with psycopg.connect(dsn) as connection:
-        (highest,) = connection.execute("SELECT max(token) FROM zkfence.marks").fetchone()
-    return Token.of(Token(highest).epoch + 1_000_000, 0).dotted
+    query, *_ = commands("repair.md", "Before you repair")
+    return Operator({"host=db.example dbname=shop": dsn}).run(query).removeprefix("--above ")
+
+
+@pytest.mark.parametrize("kind", ["psql", "mysql", "sqlite3"])
+def test_query_prints_argument_above_marks_and_open_floors(request, tmp_path, kind):
+    (query,) = (each for each in commands("repair.md", "Before you repair") if each.startswith(kind))
+    if kind == "psql":
+        address = {"host=db.example dbname=shop": (url := request.getfixturevalue("postgres"))}
+        (store := PostgresReceiver(url)).migrate()
+    elif kind == "mysql":
+        server, database = request.getfixturevalue("zkfence_mariadb"), f"repair_{os.urandom(6).hex()}"
+        with server.connect() as connection, connection.cursor() as cursor:
+            cursor.execute(f"CREATE DATABASE {database}")
+        login = f"--no-defaults -h {server.host} -P {server.port} -u root -p{server.password}"
+        address = {"-h db.example shop": f"{login} {database}"}
+        (store := MySQLReceiver(server.url_at(server.port, database))).migrate(routines=True)
+    else:
+        address, store = {"/srv": str(tmp_path)}, SqliteReceiver(tmp_path / "shop.db")
+    printed = Operator(address).run
+
+    with store:
+        for resource, token in (("low", Token.of(2, 5)), ("high", Token.of(17, 41))):
+            store.claim(resource, Stamp(token, f"id/{resource}"))
+        assert printed(re.sub(r" +UNION.*\n", "", query)) == "--above 1000017.0"
+        store._raise_floor("id/order-", Token.of(30, 0), all_upgraded=True)
+        store._raise_floor("closed/order-", MAX_TOKEN, all_upgraded=True)
+        assert printed(query) == "--above 1000030.0"
 
 
 def test_all_accounts_recover_after_late_adoption(bank, ensemble):

@@ -198,6 +198,17 @@ class Bank:
                 yield
         self.active = ACCOUNTS
 
+    @contextmanager
+    def until_restore(self) -> Iterator[None]:
+        """Take a backup in this block. The workers continue and then stop, and only earlier transfers must survive."""
+        with self._mutex:
+            count, written = len(self._acknowledged), self._written.copy()
+        yield
+        self.wait_for_recovery()
+        self.stop()
+        self._unknown.update(self._acknowledged[count:])
+        self._acknowledged, self._written = self._acknowledged[:count], written
+
     def replay(self, ledger: Ledger | None = None) -> Counter[str]:
         """Assert that the stamps of all replaced holders are rejected. Return their number for each account."""
         with self._mutex:

@@ -1,0 +1,176 @@
+"""Drills of docs/backups.md for files, object stores and SQLite."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import zkfence
+from tests.receivers.files.tools.file_systems import SKIP
+from tests.tools.pages import ROOT
+from zkfence_receivers import FileReceiver, UnsafeStore, open_receiver
+
+from .tools.procedures import Operator, commands
+from .tools.reports import VALUE, Reports
+
+NO_MARKS = "restored without them"
+
+
+@pytest.fixture
+def reports(zookeeper, cleanup, monkeypatch):
+    monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "30")
+    return Reports(cleanup.enter_context(zkfence.connect(zookeeper, session_timeout=30)))
+
+
+@pytest.fixture
+def run(tmp_path, zookeeper, zkfence_namespace):
+    """Runs a command. The page's directories are under the working directory, and its bucket is the namespace."""
+    addresses = {"zk1:2181,zk2:2181,zk3:2181": zookeeper, "my-bucket": zkfence_namespace.strip("/")}
+    for directory in ("/srv/spare", "/srv", "/backup", "/mnt/new"):
+        addresses[directory] = f"{tmp_path}{directory}"
+        Path(addresses[directory]).mkdir(parents=True, exist_ok=True)
+    return Operator(addresses).run
+
+
+@pytest.fixture
+def files(tmp_path, run):
+    FileReceiver(tmp_path / "srv/reports").close()
+    return f"{tmp_path}/srv/reports"
+
+
+@pytest.fixture
+def bucket(zkfence_s3, zkfence_namespace, tmp_path, monkeypatch):
+    for name in [name for name in os.environ if name.startswith(("AWS_", "RCLONE_"))]:
+        monkeypatch.delenv(name)
+    for name, value in {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": zkfence_s3.url}.items():
+        monkeypatch.setenv(f"RCLONE_CONFIG_S3_{name}", value)
+    for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(f"RCLONE_CONFIG_S3_{name}", "anyone")
+        monkeypatch.setenv(f"AWS_{name}", "anyone")
+    monkeypatch.setenv("RCLONE_CONFIG", str(tmp_path / "rclone.conf"))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", zkfence_s3.url)
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
+    with closing(zkfence_s3.client()) as client:
+        client.create_bucket(Bucket=zkfence_namespace.strip("/"))
+    return f"s3:/{zkfence_namespace}"
+
+
+@pytest.mark.filterwarnings("error:.*after the commit")
+def test_files_are_verified_and_restored_from_archive(reports, run, files):
+    (back_up,) = commands("backups.md", "Backing up files")
+    restore, check = commands("backups.md", "Restoring files")
+    check_spare, show, get = commands("backups.md", "Verifying a backup")
+    (restore_value,) = commands("backups.md", "Restoring one value")
+    reports.write(files, jobs=3)
+    run(back_up)
+    reports.write(files)
+
+    run(restore.replace("-C /srv", "-C /srv/spare"))
+    assert NO_MARKS not in run(check_spare)
+    assert "last written by" in run(show)
+    assert int(run(get)) == 3
+    with reports.busy(files):
+        run(restore_value)
+    run(restore_value)
+    with open_receiver(files) as store, store.snapshot(VALUE).open() as file:
+        assert int(file.read()) == 3
+
+    shutil.move(files, "damaged")
+    run(restore)
+    assert NO_MARKS not in run(check)
+    reports.audit(files, 3)
+
+
+def test_files_are_restored_from_snapshots_of_busy_volume(zookeeper, tmp_path):
+    if os.geteuid() != 0:
+        pytest.skip("NOT TESTED HERE: only root can mount and freeze a volume")
+    script = [sys.executable, "-m", "tests.drills.tools.volume_snapshots", zookeeper]
+    done = subprocess.run(
+        ["unshare", "--mount", *script],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if done.returncode == SKIP or done.stderr.startswith("unshare"):
+        pytest.skip(f"NOT TESTED HERE: a volume cannot be mounted ({done.stdout.strip() or done.stderr.strip()})")
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.filterwarnings("ignore:.*harmless if the store was copied")
+@pytest.mark.parametrize("copy", ["tar -c -C old . | tar -x -C new", "cp -r old/. new", "rsync -a old/ new"])
+def test_files_are_recovered_after_copy_without_attributes(reports, run, files, copy):
+    (recover,) = commands("backups.md", "Recovering lost attributes")
+    reports.write(files, jobs=3)
+    run(f"mv /srv/reports old && mkdir new && {copy} && mv new /srv/reports")
+    with pytest.raises(UnsafeStore, match="zkfence receiver recover"):
+        open_receiver(files)
+
+    run(recover)
+
+    reports.audit(files, 3)
+
+
+def test_files_move_with_two_passes(reports, run, files, tmp_path):
+    first_pass, second_pass, block_old_path, check = commands("backups.md", "Moving files")
+    with reports.busy(files):
+        run(f"{first_pass} || true")
+    run(first_pass)  # as if the worker had been idle during the pass, and then wrote again within the same second
+    times = {path: path.stat() for path in Path(files).rglob("*") if path.is_file()}
+    reports.write(files)
+    for path, status in times.items():
+        if path.exists():
+            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+    run(second_pass)
+    run(block_old_path)
+    run(check)
+
+    with pytest.raises(UnsafeStore):
+        FileReceiver(files)
+    reports.audit(f"{tmp_path}/mnt/new/reports", reports.acknowledged)
+
+
+@pytest.mark.filterwarnings("ignore:.*harmless if the store was copied")
+def test_objects_are_restored_from_repeated_backup_and_moved(reports, run, bucket):
+    back_up, verify, _with_aws_cli = commands("backups.md", "Backing up objects")
+    # Workers skip the test of conditional writes, which takes seconds on SeaweedFS. The page's checks run it.
+    original, restored, moved = (
+        f"{bucket}/{prefix}?durability=asserted&retention=0" for prefix in ("reports", "restored", "prod/reports")
+    )
+    reports.write(original)
+    reports.fill_history(original)
+    for _night in range(2):
+        reports.write(original)
+        run(back_up)
+        run(verify)
+    backed_up = reports.acknowledged
+    reports.write(original.replace("retention=0", "retention=1h"))
+    assert "differ" in run(verify, status=1)
+
+    for heading in ("Restoring objects", "Moving objects"):
+        assert NO_MARKS not in run("\n".join(commands("backups.md", heading)))
+
+    reports.audit(restored, backed_up)
+    reports.audit(moved, backed_up + 1)
+    reports.audit(original, backed_up + 1)  # the copies' writes and sweeps have left it alone
+
+
+def test_sqlite_is_restored_from_backup_under_load(reports, run, tmp_path):
+    back_up, restore = commands("backups.md", "SQLite")
+    url = f"sqlite:///{tmp_path}/srv/shop.db"
+    reports.write(url, jobs=2)
+    with reports.busy(url):
+        backed_up = reports.acknowledged
+        run(back_up)
+
+    assert NO_MARKS not in run(restore)
+
+    reports.audit(url, backed_up)

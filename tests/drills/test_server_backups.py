@@ -1,0 +1,160 @@
+"""Drills of docs/backups.md for Redis, PostgreSQL and MySQL."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.tools.mysql_replica import ReplicatedMySQL
+from tests.tools.proxy import PlainLink, Proxy
+from tests.tools.waiting import eventually
+from zkfence_receivers import UnsafeStore
+from zkfence_receivers.testing import LocalPostgres, LocalRedis
+
+from .tools.bank import UNAVAILABLE
+from .tools.ledgers import RedisLedger
+from .tools.procedures import Operator, commands
+from .tools.sites import MySQLSite, PostgresSite
+
+NO_MARKS = "restored without them"
+REWRITTEN = {"aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", "aof_last_bgrewrite_status:ok"}
+
+
+class RedisSite:
+    def __init__(self, cleanup, new):
+        self.old = old = cleanup.enter_context(LocalRedis(config={"repl-diskless-sync-delay": 0}))
+        self.new = cleanup.enter_context(new)
+        self._address = cleanup.enter_context(Proxy(f"{old.host}:{old.port}", PlainLink))
+        self.db = RedisLedger(f"redis://{old.host}:{self._address.port}", old.client)
+        self.db.create()
+        addresses = {"/backup": ".", "/var/lib/redis": str(new.folder), "redis://new.example": new.url}
+        for name, server in (("old", old), ("new", new)):
+            addresses[f"-h {name}.example"] = f"-h {server.host} -p {server.port}"
+            addresses[f"{name}.example 6379"] = f"{server.host} {server.port}"
+        self.run = Operator(addresses).run
+
+    def move_address(self):
+        self._address.target = f"{self.new.host}:{self.new.port}"
+        self.db.connect = self.new.client
+
+    def shows(self, command, fields):
+        return lambda: fields <= set(self.run(command).split())
+
+
+def test_redis_is_restored_from_backup_under_load(cleanup, open_bank):
+    (back_up,) = commands("backups.md", "Backing up Redis")
+    copy, turn_on, info, finish = commands("backups.md", "Restoring Redis")
+    site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no"}))
+    bank = open_bank(site.db)
+    bank.start()
+
+    with bank.stale_holders():
+        with bank.until_restore():
+            site.run(back_up)
+        site.new.stop()
+        site.run(copy)
+        site.new.restart()
+        site.run(turn_on)
+        eventually(site.shows(info, REWRITTEN), "the append-only file is written")
+        assert NO_MARKS not in site.run(finish)
+        site.new.kill()  # the data and the setting must be durable by now
+        (site.new.folder / "dump.rdb").unlink()
+        site.new.restart()
+        site.move_address()
+        bank.replay()
+        bank.start()
+        bank.wait_for_recovery()
+
+    bank.audit()
+
+
+@pytest.mark.filterwarnings("ignore:this Redis master has replicas")
+@pytest.mark.parametrize("target", ["ZKFENCE_REDIS_SERVER", "ZKFENCE_VALKEY_SERVER"], ids=["redis", "valkey"])
+def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, target):
+    """`make test-current` selects the new server, and the old one is the system's, which makes this an upgrade."""
+    follow, info, fail_over, roles, check = commands("backups.md", "Moving or upgrading Redis")
+    executable = os.environ.get(target)
+    if executable is None and "VALKEY" in target:
+        pytest.skip("only `make test-current` has Valkey")
+    monkeypatch.delenv("ZKFENCE_REDIS_SERVER", raising=False)
+    site = RedisSite(cleanup, LocalRedis(executable=executable))
+    bank = open_bank(site.db)
+    bank.start()
+
+    with bank.stale_holders():
+        site.run(follow)
+        bank.wait_for(site.shows(info, {"master_link_status:up", *REWRITTEN}), "the replica has the data")
+        bank.expected_errors = UNAVAILABLE
+        site.run(fail_over)
+        bank.wait_for(site.shows(roles, {"master_failover_state:no-failover", "role:slave"}), "the roles are swapped")
+        bank.wait_for_error(UnsafeStore)
+        assert NO_MARKS not in site.run(check)
+        site.move_address()
+        site.old.stop()
+        bank.replay()
+        bank.wait_for_recovery()
+
+    bank.audit()
+
+
+def test_redis_keys_are_copied_with_their_floors(cleanup, open_bank):
+    copy, check = commands("backups.md", "Copying Redis keys")
+    site = RedisSite(cleanup, LocalRedis())
+    bank = open_bank(site.db)
+    bank.start()
+
+    with bank.stale_holders():
+        bank.stop()
+        for pattern in ("zkfence:*", "accounts", "journal"):
+            site.run(copy.replace("zkfence:*", pattern))
+        assert NO_MARKS not in site.run(check)
+        site.move_address()
+        bank.replay()
+        bank.start()
+        bank.wait_for_recovery()
+
+    bank.audit()
+
+
+def postgres_site(cleanup):
+    old, new = LocalPostgres(), LocalPostgres()
+    new._password = old.password
+    for server in (old, new):
+        with cleanup.enter_context(server).connect(autocommit=True) as connection:
+            connection.execute("CREATE DATABASE shop")
+    return PostgresSite(cleanup, old, new)
+
+
+def mysql_site(cleanup):
+    old = cleanup.enter_context(ReplicatedMySQL())
+    new = cleanup.enter_context(ReplicatedMySQL(like=old))
+    for server in (old, new):
+        MySQLSite.create_database(server)
+    return MySQLSite(cleanup, old, new)
+
+
+@pytest.mark.parametrize(
+    ("heading", "open_site"),
+    [("PostgreSQL", postgres_site), ("MariaDB and MySQL", mysql_site)],
+    ids=["postgres", "mysql"],
+)
+def test_database_is_restored_from_dump_under_load(cleanup, open_bank, heading, open_site):
+    back_up, restore = (each.replace("/backup/", "") for each in commands("backups.md", heading))
+    site = open_site(cleanup)
+    site.old.create()
+    bank = open_bank(site.db)
+    bank.start()
+
+    with bank.stale_holders():
+        with bank.until_restore():
+            site.operator.run(back_up)
+        assert NO_MARKS not in site.operator.run(restore)
+        if open_site is mysql_site:
+            site.new.migrate()
+        site.move_address()
+        bank.replay()
+        bank.start()
+        bank.wait_for_recovery()
+
+    bank.audit()
