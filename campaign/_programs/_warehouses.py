@@ -89,7 +89,8 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
                 pipe.hset(balance_key(own), "available", str(read(own, "available") - amount))
                 pipe.hset(balance_key(own), "reserved", str(read(own, "reserved") + amount))
                 pipe.rpush(POSTINGS_KEY, json.dumps(Posting(own, name, token, 0)))
-                context.slow_work(token)
+                if random.random() < 0.2:  # noqa: S311  # most faults should stop a transfer instead
+                    context.slow_work(token)
 
     own = account_of(context.program)
     with context.options.connect() as client, context.redis() as redis:
