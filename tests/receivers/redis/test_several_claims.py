@@ -314,9 +314,9 @@ def test_request_locks_are_taken_in_name_order(store):
     a, b = claim(store, "ab")
 
     def is_held(handle):
-        free = handle._stamps.turn.acquire(blocking=False)
-        if free:
-            handle._stamps.turn.release()
+        turn = handle._stamps.turn
+        if free := turn.acquire(blocking=False):
+            turn.release()
         return not free
 
     with ThreadPoolExecutor() as pool:
