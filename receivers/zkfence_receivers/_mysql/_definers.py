@@ -67,11 +67,11 @@ def lacking_for_routines(session: MySQLSession, *, creating: bool = False) -> li
     return lacking(session, TABLE, _NEEDS | ({} if will_be_granted else {"EXECUTE": ["zkfence_check_floor"]}))
 
 
-def explain(privileges: Sequence[str]) -> str:
+def explain(privileges: Sequence[str], *, installed: bool = False) -> str:
     return (
         "routines and triggers run as the user who created them, without MariaDB's roles, and this user lacks "
         f"{', '.join(privileges)}. Grant that on the database directly to this user"
-    )
+    ) + ("" if installed else ", or run this step as an administrator who has it")
 
 
 def is_definer(session: MySQLSession) -> bool:

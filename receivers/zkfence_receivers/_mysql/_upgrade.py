@@ -101,7 +101,7 @@ def may_install(session: MySQLSession) -> bool:
     if used and not old:
         raise StoreFailed("", f"nothing was changed, because workers' writes would fail: {explain(privileges)}")
     outcome = "the outdated routines were kept, because workers' writes would" if old else "other users' writes will"
-    warnings.warn(f"{outcome} fail: {explain(privileges)}", stacklevel=3)
+    warnings.warn(f"{outcome} fail: {explain(privileges, installed=not old)}", stacklevel=3)
     return not old
 
 

@@ -348,7 +348,7 @@ def test_anyio_cancellation_at_any_await_has_a_note_if_the_block_committed(db, o
 
 @on(Asyncpg, Asyncio)
 def test_anyio_deadline_cancels_the_statement_on_the_server(db, orm, monkeypatch):
-    monkeypatch.setattr(_receiver_async, "_CANCEL_TIMEOUT", 60, raising=False)  # for a loaded machine
+    monkeypatch.setattr(_receiver_async, "_CANCEL_TIMEOUT", 60)  # for a loaded machine
     handle = orm.claim()
     sleeping = f"SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query ~ '{db.schema}'"
 

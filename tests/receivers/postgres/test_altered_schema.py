@@ -44,6 +44,7 @@ def test_migration_does_not_replace_renamed_schema(bench: Bench, keep_name: bool
     assert_rejects_stale_stamps(store)
 
 
+@pytest.mark.slow
 def test_renamed_schema_can_stay_beside_a_restored_one(bench: Bench) -> None:
     store, table = bench.open(), f"public.{bench.schema}"
     fill(store)

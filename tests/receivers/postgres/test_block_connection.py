@@ -62,7 +62,7 @@ async def test_use_after_block_does_not_make_a_job_retry(bench, kind, session_cl
 
 @pytest.mark.parametrize("pooled", [False, True])
 def test_anyio_deadline_cancels_the_statement_on_the_server(bench, pooled, monkeypatch):
-    monkeypatch.setattr(_receiver_async, "_CANCEL_TIMEOUT", 60, raising=False)  # for a loaded machine
+    monkeypatch.setattr(_receiver_async, "_CANCEL_TIMEOUT", 60)  # for a loaded machine
     sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query ~ '{}'"
 
     async def expire(scope):

@@ -53,7 +53,7 @@ class MySQLStore(StoreAdapter):
             if outdated := ", ".join(receiver._outdated_routines()):
                 found.warnings.append(f"outdated: {outdated}. An administrator must run migrate(routines=True)")
             if privileges := receiver._lacking_as_definer():
-                found.warnings.append(f"other users' writes fail: {explain(privileges)}")
+                found.warnings.append(f"other users' writes fail: {explain(privileges, installed=True)}")
             return found
 
     def _has_no_marks(self, receiver: Any) -> bool:
