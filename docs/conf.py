@@ -73,7 +73,14 @@ NAVIGATION = {
     ],
     "Demo and testing": ["demo", "../docker/README", "../examples/README", "testing", "verify"],
     "API reference": ["api/zkfence/index", "api/zkfence/*", "api/zkfence_receivers/index", "api/zkfence_receivers/*"],
-    "For maintainers": ["architecture", "internals/*", "../CONTRIBUTING", "../tests/README", "../CHANGELOG"],
+    "For maintainers": [
+        "architecture",
+        "internals/*",
+        "../CONTRIBUTING",
+        "../SECURITY",
+        "../tests/README",
+        "../CHANGELOG",
+    ],
 }
 
 

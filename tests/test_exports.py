@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 import typing
+from importlib.metadata import version
 from types import FunctionType
 
 import pytest
@@ -132,3 +133,9 @@ def test_import_does_not_load_optional_modules(module: str, absent: list[str]) -
     code = f"import sys, {module}; sys.exit(', '.join(set({absent!r}) & set(sys.modules)) or 0)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
+
+
+def test_version_is_looked_up_only_on_demand() -> None:
+    code = "import sys, zkfence; print('importlib.metadata' in sys.modules, zkfence.__version__)"
+    printed = subprocess.check_output([sys.executable, "-c", code], text=True)
+    assert printed == f"False {version('zkfence')}\n"

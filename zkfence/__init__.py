@@ -130,6 +130,8 @@ _LAZY_EXPORTS = {
     "retire_marks": "._admin._retire",
 }
 
+__version__: str
+
 _exports.publish(__name__, __all__)
 
 
@@ -140,4 +142,6 @@ def __dir__() -> list[str]:
 def __getattr__(name: str) -> object:
     if name == "aio":
         return import_module(".aio", __name__)
+    if name == "__version__":  # looked up on demand, because importing importlib.metadata is slow
+        return import_module("importlib.metadata").version("zkfence")
     return _exports.import_lazily(__name__, _LAZY_EXPORTS, name)
