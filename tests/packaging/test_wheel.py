@@ -21,6 +21,7 @@ from .conftest import ROOT, Environment
         "zkfence_receivers/py.typed",
         "zkfence_receivers/_redis/calls.lua",
         "zkfence_receivers/_redis/change.lua",
+        "zkfence_receivers/_redis/claims.lua",
         "zkfence_receivers/_redis/core.lua",
         "zkfence_receivers/admit_vectors.json",
     ],
