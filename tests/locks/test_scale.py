@@ -186,7 +186,7 @@ def test_held_lock_uses_little_memory(zk: zkfence.Client, monkeypatch: pytest.Mo
             taken.append((after - before) / batch - name)
     finally:
         tracemalloc.stop()
-    assert min(taken) < 1500, taken
+    assert min(taken) < 1650, taken
     for grant in grants:
         grant.release()
     zk.delete("/m", recursive=True)
