@@ -27,6 +27,7 @@ ASYNC_NAMES: Final = {  # patterns of async names and their blocking equivalents
     r"\b[Aa]sync(?=[A-Z_c])": "",
     r"\b__a(enter|exit)__": r"__\1__",
     r"\baclose\b": "close",
+    r"\basyncio\.sleep\b": "time.sleep",
     r"\bredis\.asyncio\.": "redis.",
     r"\bturn_of\((.+?)\)": r"\1.turn",
 }

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from time import sleep
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 from weakref import WeakSet
 
@@ -148,7 +148,7 @@ class Connections:
 
 def _send_batch(connection: DriverConnection, batch: CommandBatch, asking: bool) -> list[object]:
     if batch.pause:
-        sleep(batch.pause)
+        time.sleep(batch.pause)
     connection.send_packed_command([ASKING, batch.packed] if asking else [batch.packed])
     responses: list[object] = []
     for _ in range(batch.count + asking):
@@ -193,7 +193,7 @@ class ClusterConnections:
                 return connections.execute(exchange, asking=target.ask_address is not None)
             except (RedisError, UnsafeStore) as error:
                 target = redirects.after(error)
-                sleep(target.pause)
+                time.sleep(target.pause)
 
     def _find(self, target: Target, key: bytes) -> Connections:
         with reading_topology():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from asyncio import sleep
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
@@ -104,7 +103,7 @@ class Connections:
 
 async def _send_batch(connection: DriverConnection, batch: CommandBatch, asking: bool) -> list[object]:
     if batch.pause:
-        await sleep(batch.pause)
+        await asyncio.sleep(batch.pause)
     await connection.send_packed_command([ASKING, batch.packed] if asking else [batch.packed])
     responses: list[object] = []
     for _ in range(batch.count + asking):
@@ -158,7 +157,7 @@ class ClusterConnections:
                 return await connections.execute(exchange, asking=target.ask_address is not None)
             except (RedisError, UnsafeStore) as error:
                 target = redirects.after(error)
-                await sleep(target.pause)
+                await asyncio.sleep(target.pause)
 
     async def _find(self, target: Target, key: bytes) -> Connections:
         with reading_topology():

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Iterator
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 import redis
@@ -219,7 +220,7 @@ def test_write_waits_for_slot_migration(
             move(cluster, slot, source, target)
         left -= seconds
 
-    monkeypatch.setattr(_connections, "sleep", pause)
+    monkeypatch.setattr(_connections, "time", SimpleNamespace(sleep=pause))
     move(cluster, slot, source, target, steps=1)
     claimed.write(b"one")
     assert left <= 0
@@ -241,7 +242,7 @@ def test_write_waits_while_cluster_is_down(
                 node.execute_command("CLUSTER", "ADDSLOTS", unserved)
             left -= seconds
 
-        monkeypatch.setattr(_connections, "sleep", pause)
+        monkeypatch.setattr(_connections, "time", SimpleNamespace(sleep=pause))
         node.execute_command("CLUSTER", "DELSLOTS", unserved)
         try:
             claimed.write(b"one")
