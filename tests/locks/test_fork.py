@@ -24,7 +24,7 @@ os.register_at_fork = register
 """
 
 INHERITED_CLIENT = """
-import logging, signal, sys, threading
+import atexit, logging, signal, sys, threading
 from concurrent.futures import ThreadPoolExecutor
 import zkfence
 from kazoo.exceptions import ConnectionClosedError
@@ -55,6 +55,7 @@ logging.getLogger("zkfence").addHandler(Stalled())
 get_logger().warning("stall")
 stalled.wait()
 get_logger().warning("parent")
+atexit.register(resume.set)  # before the hooks that wait for the handler
 for first_use in (send_from_thread, is_disconnected, client.stop, log, lambda: None):
     if not os.fork():
         signal.alarm(60)
@@ -62,7 +63,6 @@ for first_use in (send_from_thread, is_disconnected, client.stop, log, lambda: N
         sys.exit()  # runs the exit hooks
     assert os.wait()[1] == 0, first_use
     assert client.exists(grant.path), first_use
-resume.set()
 """
 
 

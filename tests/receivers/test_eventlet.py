@@ -26,7 +26,7 @@ def query(connection, statement):
 def add(number):
     with store.transaction("counter", Stamp(1, "lock", "holder")) as connection:
         value = query(connection, "SELECT value FROM things")
-        eventlet.sleep(0.01)  # the other green threads now wait for the mark
+        eventlet.sleep(0.5)  # the other green threads connect and wait for the mark
         query(connection, f"UPDATE things SET value = {value + 1}")
 
 limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
