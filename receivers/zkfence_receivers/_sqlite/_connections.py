@@ -53,7 +53,6 @@ class SqlitePool:
     @property
     def unusable(self) -> bool:
         """Whether this process was forked while the parent was using the database."""
-        notice_fork()
         return self._database.path in _unusable
 
     def take(self, resource: str, deadline: float) -> Connection:
