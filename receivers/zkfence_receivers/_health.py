@@ -34,8 +34,9 @@ def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = F
 def trial_block(receiver: Receiver, block: Callable[[Sequence[BlockRequest]], AbstractContextManager[object]]) -> None:
     """Claim a new resource in an SQL transaction, and roll it back. Listeners are not notified.
 
-    A committed mark would also be in the dump of another database, and the duplicate key would make a restore skip all
-    marks. The random name keeps concurrent checks from waiting for each other.
+    The check must leave no row. A dump of another database would contain the same test mark, and restoring it into this
+    one would then hit a duplicate key and skip all marks. The random name keeps concurrent checks from waiting for each
+    other.
     """
     request = BlockRequest(f"{RESOURCE}-{os.urandom(8).hex()}", Action.CHANGE, Stamp(Token(1), LOCK), b"", False)
     with suppress(_RolledBack, StaleToken), block([request]):
@@ -48,5 +49,8 @@ class _RolledBack(Exception):
 
 
 def _read_unclaimed(receiver: Receiver) -> None:
-    """Reading a resource that has no mark requires additional permissions, such as s3:ListBucket or Redis's floors."""
+    """Read a resource that has no mark.
+
+    That needs permissions that a claim may not need, such as s3:ListBucket, or access to the floors in Redis.
+    """
     receiver.perform(Request(f"{RESOURCE}-unclaimed", Action.READ, Stamp(Token(1), LOCK, mode=Mode.READ)))
