@@ -277,13 +277,17 @@ class FileReceiver(VersionedReceiver):
         return [stem for stem in stems_with(self._root, ".mark") if stem != "+store"]
 
     def _prepare_adoption(self, stored_name: str) -> tuple[str, Mark] | None:
-        """Return the resource's name and mark if its data has lost its tag. Raises if the resource is damaged."""
+        """Prepare a resource for `zkfence receiver recover`, if its data file has lost its extended attribute.
+
+        Return the resource's name and mark in that case, and ``None`` otherwise. Raises if the resource is damaged.
+        """
         resource = resource_at(self._root, stored_name)
         with translated(resource), self._locks.hold(FileNames.of(resource).lock, resource) as lock:
             files = current_state(lock, kind_of(self._root, resource), self._root, resource)
             if not (isinstance(files, ResourceFiles) and files.data is DataStatus.FOREIGN and files.mark):
                 return None
-            # Only the tag recorded the last write. Assume that the last holder wrote, so older readers stay rejected.
+            # Readers are compared with the token of the last write, which only the lost attribute recorded. Assume that
+            # the last holder wrote, so that older readers stay rejected.
             lock.begin_change()
             files.claim(replace(files.mark, written=files.mark.token))
             lock.end_change(files.revision, files)

@@ -62,7 +62,8 @@ class Root:
     def open(cls, path: Path, *, file_mode: int, timeout: float, xattrs: bool, recovering: bool = False) -> Self:
         """Open or create a store. Raises `UnsafeStore`, or `StoreBusy` if another process keeps it locked.
 
-        ``recovering`` puts back the store's own extended attribute. Data files without theirs still raise `Unfenced`.
+        A store that keeps marks in extended attributes also has one on its own metadata file, and is rejected if a copy
+        has lost it. ``recovering`` restores that attribute. Data files without theirs still raise `Unfenced`.
         """
         with _opening(path) as opened:
             data = opened.enter_context(closing(_open_data(path, directory_mode(file_mode))))
