@@ -16,8 +16,9 @@ from ._wire import MAX_BYTES
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-# Clients without the key get here too, so bytes, time and connections are all limited. A proxy needs a few
-# milliseconds, because it disconnects when it sees the response.
+# A request with a wrong key is also rejected before its body is read, so any client can cause a lingering close. Bytes,
+# time and connections are therefore all limited. A proxy needs only a few milliseconds, because it disconnects when it
+# sees the response.
 _TIMEOUT: Final = 5.0  # seconds
 _MAX_CONNECTIONS: Final = 128
 
@@ -40,8 +41,9 @@ class LingeringClose:
             return message
 
         async def respond(message: Message) -> None:
-            # On a connection that stays open, the server would discard the rest without any limit. Allow that only
-            # after 413: its client has the key, and may not read the response until it has sent everything.
+            # If the connection stays open, the HTTP server discards the rest of the body itself, without any limit, so
+            # close it. The exception is 413 (body too large): that client has passed the key check, and may not read
+            # the response until it has sent everything.
             if unread and message["type"] == "http.response.start" and message["status"] != 413:
                 message = {**message, "headers": [*message["headers"], (b"connection", b"close")]}
             elif unread and message["type"] == "http.response.body" and self._lingering < _MAX_CONNECTIONS:

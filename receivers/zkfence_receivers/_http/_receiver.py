@@ -159,7 +159,8 @@ class HttpReceiver(Receiver):
         methods = METHODS if len(body or b"") <= _SMALL_BODY or self._accepts_large_post() else OLD_METHODS
         response = self._send(*methods[request.action], request.resource, headers, body)
         if methods is METHODS and request.action in OLD_METHODS and _is_rejection(response, 404, 405):
-            # A gateway of 0.4.0 or earlier lacks the route. It did nothing, and no proxy has sent the POST elsewhere.
+            # A gateway of 0.4.0 or earlier accepts changes only as PUT and DELETE. Sending the change again is safe:
+            # that gateway did nothing, and proxies do not resend a POST, so no other gateway has received it.
             self._all_upgraded = False
             response = self._send(*OLD_METHODS[request.action], request.resource, headers, body)
         reply = read_reply(request.action, response.status, response.headers, response.data)
@@ -170,10 +171,11 @@ class HttpReceiver(Receiver):
         return reply
 
     def _accepts_large_post(self) -> bool:
-        """Probe for old gateways, which reject a POST without reading its body.
+        """Return whether all gateways at this address seem to accept changes as POST.
 
-        A proxy that is still uploading would report their rejection as 502, and take them out of service. A GET of the
-        route for deletes does nothing: old gateways respond with 404, and new ones with 405.
+        A gateway of 0.4.0 or earlier rejects such a POST without reading its body. With a large body, a proxy that is
+        still uploading would report that as 502, and take the gateway out of service. So probe with a GET of the route
+        for deletes, which changes nothing: old gateways respond with 404, and new ones with 405.
         """
         if not self._all_upgraded:
             probes = (self._send("GET", METHODS[Action.DELETE][1], RESOURCE, {}) for _ in range(_PROBES))

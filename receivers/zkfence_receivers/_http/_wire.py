@@ -48,7 +48,8 @@ METHODS: Final = {
     Action.CLAIM: ("POST", "/claim"),
     Action.ADOPT: ("POST", "/adopt"),
 }
-OLD_METHODS: Final = {Action.WRITE: ("PUT", "/data"), Action.DELETE: ("DELETE", "/data")}  # all that 0.4.0 has
+# The only routes for changes on a gateway of 0.4.0 or earlier.
+OLD_METHODS: Final = {Action.WRITE: ("PUT", "/data"), Action.DELETE: ("DELETE", "/data")}
 MAX_BYTES: Final = 64 * 2**20  # default limit for a request body
 MARK: Final = "/mark"
 HEALTH: Final = "/health"
