@@ -10,7 +10,8 @@ from typing import Any, Final, Self
 from .._sql._after_commit import used_after_block
 
 _LOCAL: Final = frozenset({"escape", "literal", "fileno", "thread_id"})  # these send nothing
-# Cleanup still succeeds after the block. mysqlclient's cursors call next_result() until it returns -1 when they close.
+# The methods that still succeed after the block, and what they return then. They send nothing. When a mysqlclient
+# cursor closes, it calls next_result() until that returns -1.
 _CLEANUP: Final = {"close": None, "commit": None, "rollback": None, "next_result": -1}
 
 

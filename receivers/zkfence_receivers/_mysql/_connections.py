@@ -32,8 +32,11 @@ Connect: TypeAlias = "Callable[[], Any]"  # may also return a mysqlclient connec
 T = TypeVar("T")
 
 DEFAULT_ISOLATION: Final = "REPEATABLE READ"  # also the server's default
-LIFETIME: Final = 300.0  # seconds; after that, a connection is replaced, in case its address leads elsewhere
-# The role is in the syntax of SET ROLE, and empty on MySQL 5.7. Each server executes only one of the two comments.
+# Seconds after which a connection is replaced, because its address may lead to another server after a switchover.
+LIFETIME: Final = 300.0
+# Selects the database, the engine of the marks' table, the server's identity and the session's role. The role is
+# formatted for SET ROLE, and is empty on MySQL 5.7, which has no roles. Only MySQL 8 and later execute the comment
+# /*!80000 */, and only MariaDB executes /*M! */.
 _DESCRIBE: Final = f"""
 SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s),
     {SERVER}, CONCAT('' /*!80000 , CURRENT_ROLE() */
@@ -74,7 +77,11 @@ class MySQLSession:
         return self.start(lambda: self.run(statement, *parameters))
 
     def read_row(self, resource: str, statement: str) -> tuple[Any, ...]:
-        """Return the only row of a query about ``resource``, as the primary has it. The query checks where it runs."""
+        """Return the only row of a query about ``resource``, as the primary has it.
+
+        A proxy can send any single statement to a replica. The query therefore gets a condition that holds only on the
+        writable server that runs this session's transactions. If it returns no row, it is repeated in a transaction.
+        """
 
         def verified() -> tuple[Any, ...] | None:
             condition = " AND ".join(self._settings.writable)
@@ -103,7 +110,8 @@ class MySQLSession:
 
         if not all(writable := self.start(begin)):
             self._open()  # the address may lead to a new primary by now
-            writable, self.opened = begin(), -math.inf  # do not reuse a session that may have started read-only
+            # A session keeps the read-only default that it started with, so make the pool treat this one as expired.
+            writable, self.opened = begin(), -math.inf
         return writable
 
     def start(self, step: Callable[[], T]) -> T:
@@ -191,7 +199,8 @@ class MySQLSession:
             self.run_all(*first)
             return
         releases = "".join([f", @zkfence_unused = RELEASE_LOCK('{name}')" for name in self.named_locks])
-        # Plain queries and data changes can neither commit nor change the role.
+        # The block's SQL may have run SET ROLE. `CommitWatch` flags every statement other than plain queries and data
+        # changes, which cannot change the role, so the role needs a reset only if that flag is set.
         role = [f"SET ROLE {self._role}"] if self._role and self.watch.may_have_committed else []
         self.run_all(*first, f"SET @zkfence_fenced = NULL{releases}", *role)
         self.named_locks = None

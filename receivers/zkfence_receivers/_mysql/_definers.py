@@ -1,8 +1,10 @@
 """Verifies the definer: the account that created a routine or trigger, and with whose privileges it runs for workers.
 
-MariaDB applies none of a definer's roles, and MySQL only those that a login activates. If the caller is the definer,
-however, MariaDB keeps the session's role. So a trial call proves nothing, and the probes switch roles instead. It also
-means that an account whose privileges come from a role works as a definer, as long as it is the only one that writes.
+Privileges that the definer has through a role may not count: MariaDB applies none of a definer's roles, and MySQL only
+those that a login activates. But if the caller is the definer, MariaDB keeps the session's role. This has two
+consequences. A trial call by the definer can succeed although every worker's call would fail, so the probes here switch
+roles instead. And an account whose privileges come from a role does work as a definer, as long as no other account
+writes.
 """
 
 from __future__ import annotations
@@ -28,14 +30,18 @@ _NEEDS: Final = {
     "INSERT": [f"zkfence_{one}" for one in ("resources", "retirements", "bypass_words", "bypasses", "unfenced_writes")],
     "UPDATE": ["zkfence_resources", "zkfence_retirements"],
 }
-# These always fail, so they change nothing. The server checks privileges before it resolves any name or argument.
+# Statements that test one privilege each. They name a missing column or omit the arguments, so they always fail and
+# change nothing. The server checks privileges before it resolves any name or argument, so the error code shows whether
+# the privilege is granted.
 _PROBES: Final = {
     "SELECT": "SELECT zkfence_missing FROM {}",
     "INSERT": "INSERT INTO {} (zkfence_missing) VALUES (0)",
     "UPDATE": "UPDATE {} SET zkfence_missing = 0",
     "EXECUTE": "CALL {}()",
 }
-# Only DDL could probe TRIGGER. Without a role, CREATE TRIGGER itself checks the definer's privilege.
+# Selects whether this MariaDB user has a role but no direct grant of TRIGGER. This reads the catalog, because only DDL
+# could probe that privilege. A user without a role needs no test: CREATE TRIGGER itself fails if the privilege is
+# missing.
 _TRIGGER_IS_FROM_ROLE: Final = """
 SELECT FALSE /*M! OR CURRENT_ROLE() IS NOT NULL AND NOT EXISTS (SELECT 1 FROM (
     SELECT grantee, privilege_type FROM information_schema.user_privileges
@@ -62,7 +68,11 @@ def lacking(session: MySQLSession, table: str, needs: Mapping[str, Sequence[str]
 
 
 def lacking_for_routines(session: MySQLSession, *, creating: bool = False) -> list[str]:
-    """The server grants EXECUTE to a routine's creator, unless a role already provides it."""
+    """Return the privileges that this user would lack as the definer of the routines. Closes the session.
+
+    ``creating`` means that the user is about to create ``zkfence_check_floor``. The server then grants EXECUTE on it
+    automatically, but only if the user does not already have that privilege, for example through a role.
+    """
     will_be_granted = creating and _is_denied(session, "EXECUTE", "zkfence_check_floor")
     return lacking(session, TABLE, _NEEDS | ({} if will_be_granted else {"EXECUTE": ["zkfence_check_floor"]}))
 
@@ -79,7 +89,10 @@ def is_definer(session: MySQLSession) -> bool:
 
 
 def lacking_as_definer(session: MySQLSession) -> list[str]:
-    """Return `lacking_for_routines` if this user is already their definer. Then at most this user can write."""
+    """If this user is the routines' definer, return the privileges that it lacks as such (`lacking_for_routines`).
+
+    If any are lacking, the writes of all other users fail. This user's own may still succeed, through its role.
+    """
     return lacking_for_routines(session) if is_definer(session) else []
 
 

@@ -58,8 +58,11 @@ BEGIN
     END IF;
 END"""
 # A claim inserts an empty row and then updates it. Only a transaction() block inserts a complete mark, and that mark
-# already records a write, so the insert trigger does not need to change it. It exempts a session that has run
-# mysqldump's header, because a dump has the floors first, and then marks that may be below them.
+# already records a write, so the insert trigger does not need to change it.
+#
+# The insert trigger must not reject the load of a dump, which has the floors first, and then marks that may be below
+# them. It recognizes such a session by what mysqldump's header does: it turns foreign key checks off, and saves the
+# previous settings in @old_ variables.
 _TRIGGERS: Final = (
     """\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_insert AFTER INSERT ON zkfence_resources FOR EACH ROW
@@ -73,7 +76,8 @@ END""",
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_update BEFORE UPDATE ON zkfence_resources FOR EACH ROW
 IF OLD.mark IS NULL AND NEW.mark IS NOT NULL THEN CALL zkfence_check_floor(NEW.mark); END IF""",
 )
-# The row that the health check of 0.3.0 left is deleted before a dump is loaded, which must leave no row here.
+# Counts each deleted mark, except the one that the health check of 0.3.0 left behind. Operators delete that mark before
+# they load a dump. Counting it would create a row in zkfence_retirements, which would collide with the dump's.
 _COUNT: Final = f"""\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_delete AFTER DELETE ON zkfence_resources FOR EACH ROW
 IF OLD.resource <> '{RESOURCE}' THEN
@@ -81,7 +85,7 @@ IF OLD.resource <> '{RESOURCE}' THEN
 END IF"""
 STATEMENTS: Final = (_TABLE, _RETIREMENTS, _CHECK, *_TRIGGERS, _COUNT)
 
-# While an upgrade replaces a trigger on MySQL, its spare copy enforces the floors.
+# MySQL must drop a trigger to replace it. Meanwhile a copy named *_spare enforces the floors, so that counts too.
 _INSTALLED: Final = """
 SELECT DISTINCT event_manipulation FROM information_schema.triggers WHERE trigger_schema = DATABASE()
     AND event_object_table = 'zkfence_resources' AND trigger_name REGEXP '^zkfence_floor_(insert|update)(_spare)?$'"""
@@ -90,7 +94,8 @@ _RAISE: Final = "INSERT INTO {0}.zkfence_floors VALUES (%s, %s) ON DUPLICATE KEY
 _PAGE: Final = """
 SELECT resource, mark FROM {0}.zkfence_resources WHERE resource > %s AND mark IS NOT NULL AND data IS NULL
 ORDER BY resource LIMIT 200"""
-# A table scan would lock every mark, and deadlock with callers of ``zkfence_fence``.
+# Force the index, because the optimizer may scan a small table. A scan would lock every mark, and deadlock with
+# callers of ``zkfence_fence``.
 _DELETE: Final = """
 DELETE {0}.zkfence_resources FROM {0}.zkfence_resources FORCE INDEX (PRIMARY)
 WHERE resource IN (<list>) AND mark IN (<list>) AND data IS NULL"""
@@ -133,7 +138,10 @@ def check_triggers(sessions: MySQLSessionPool) -> None:
 
 
 def check_enforced(sessions: MySQLSessionPool, settings: MySQLSettings) -> None:
-    """Raise `StoreFailed` if a stale token passes a floor. A probe needs no privilege to see the triggers."""
+    """Raise `StoreFailed` if the triggers do not reject a token that is below a floor.
+
+    This tries such a token and rolls back, because the catalog shows triggers only to users with the TRIGGER privilege.
+    """
     if prefix := next((prefix for prefix, floor in floors(sessions).items() if floor > 1), None):
         request = Request(f"{RESOURCE}-{uuid.uuid4().hex}", Action.CLAIM, Stamp(Token(1), prefix))
         with admin_session(sessions) as session:

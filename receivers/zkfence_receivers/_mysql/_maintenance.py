@@ -11,20 +11,24 @@ from pymysql.cursors import Cursor
 from ._connections import MySQLSession
 from ._errors import is_lock_timeout, is_retryable
 
-_WAITS: Final = (1, 1, 1, 2, 3)  # in fifteenths of lock_timeout, so seconds by default
+# The lock wait of each attempt, in fifteenths of lock_timeout. With the default of 15 seconds, these are seconds.
+_WAITS: Final = (1, 1, 1, 2, 3)
 _SET_WAIT: Final = "SET SESSION lock_wait_timeout = %s, innodb_lock_wait_timeout = %s"
 
 
 def run_with_short_waits(session: MySQLSession, statement: str, *parameters: object) -> Cursor:
-    """Run a statement that commits by itself. Workers queue behind it while it waits for an open block, and the server
-    cannot detect a deadlock between row locks and metadata locks. So it gives up early, pauses, and retries.
+    """Run a statement that needs an exclusive lock and commits automatically, such as DDL.
+
+    While it waits for an open block, all workers queue behind it, and the server cannot detect a deadlock between row
+    locks and metadata locks. Each attempt therefore waits only briefly, and a pause then lets the workers continue.
     """
     timeout, waits = int(session.run("SELECT @@lock_wait_timeout").fetchall()[0][0]), list(_WAITS)
     while True:
         session.run(_SET_WAIT, *[max(1, waits.pop(0) * timeout // 15)] * 2)
         try:
             cursor = session.run(statement, *parameters)
-        except pymysql.Error as error:  # the pool closes the session if this propagates
+        except pymysql.Error as error:
+            # If this propagates, the short timeouts need no reset, because the pool closes the session.
             if not (waits and (is_lock_timeout(error) or is_retryable(error))):
                 raise
             time.sleep(min(2, timeout / 8) if is_lock_timeout(error) else 0)

@@ -143,7 +143,11 @@ def _drop(triggers: Iterable[str]) -> list[str]:
 
 
 def _check_table(table: str, existing: Collection[str], column: str) -> str:
-    """Return the call that checks a table. Unless its triggers are known, they must have the default names."""
+    """Return the call of ``zkfence_check_table`` for a table and one key column.
+
+    ``existing`` has the names of the table's triggers. Exported SQL cannot know them, so without any, the procedure
+    also verifies that the triggers have the names that are derived from the table's name.
+    """
     return f"CALL zkfence_check_table({_literal(table)}, {'NULL' if existing else repr(_prefix(table))}, {column})"
 
 

@@ -162,7 +162,9 @@ class MySQLProtocol:
                 not_read_only, _ = writable = session.begin_on_primary()
                 if not all(writable) and session.server != server:
                     raise read_only(block.resource, f"the transaction ran on {server}")
-                if not not_read_only:  # setting it has waited for commits in progress, so they are durable
+                # On a read_only server, the mark cannot be rewritten. It need not be: turning read_only on waits for
+                # the commits in progress, so they are already durable.
+                if not not_read_only:
                     marks = [_await_mark(session, resource) for resource in resources]
                     session.run("ROLLBACK")
                     return marks, [None] * len(marks)
@@ -196,7 +198,11 @@ class MySQLProtocol:
             return session.read_row(resource, statement)
 
     def _floor(self, request: Request) -> Token | None:
-        """Return the floor for a read that found no mark. Workers may lack the privilege to read the floors."""
+        """Return the floor for a read that found no mark.
+
+        Workers may lack the privilege to read the floors. If the request had claimed the resource and no visible floor
+        explains the missing mark, `floor_above` therefore probes the trigger that enforces them.
+        """
         floor = floor_of(floors(self._sessions), request.stamp.lock)
         if request.claimed and request.stamp.token >= (floor or 0):
             with self._sessions.borrow([request.resource]) as session, translated(request.resource):
@@ -230,7 +236,8 @@ class MySQLProtocol:
     def _perform_locked(self, request: Request, in_doubt: bool) -> Reply:
         """Apply a request under the row lock. Raises `ConnectionLost` only if the outcome of COMMIT is unknown.
 
-        During a freeze, a request that is ``in_doubt`` succeeds if an earlier attempt has applied it.
+        ``in_doubt`` means that an earlier attempt got no response. Such a request succeeds even on a frozen server (see
+        `MySQLSettings.writable`) if the mark shows that the earlier attempt was applied.
         """
         resource = request.resource
         with self._sessions.borrow([resource]) as session:

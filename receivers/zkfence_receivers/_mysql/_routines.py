@@ -20,7 +20,8 @@ UNSUITABLE_TABLE: Final = FIRST_ERROR + 100
 
 _TEXT: Final = "LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 _TOKEN: Final = """'^"[1-9][0-9]{0,18}"$'"""
-_READ_ONLY: Final = "CONCAT(@@read_only) NOT IN ('0', 'OFF')"  # a word from MariaDB 12 on
+# The value is a number, but a word from MariaDB 12 on, so compare it as text.
+_READ_ONLY: Final = "CONCAT(@@read_only) NOT IN ('0', 'OFF')"
 _MESSAGE: Final = "DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;"  # MySQL's limit for SIGNAL messages
 
 
@@ -176,7 +177,8 @@ BEGIN
     END IF;
 END"""
 
-# The log of bypasses. Only the guard of 0.3.0 uses its FULLTEXT index.
+# The log of bypasses. The guard of 0.3.0, which a database keeps until its routines are upgraded, searches the FULLTEXT
+# index of this table. The current guard searches `_WORDS` instead.
 _BYPASSES: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     id      varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
@@ -192,7 +194,8 @@ CREATE TABLE IF NOT EXISTS zkfence_bypass_words (
     id varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
     FULLTEXT (id)
 ) ENGINE = InnoDB"""
-# After a crash, InnoDB reuses the document ids of deleted rows, and a search never finds the rows that get them.
+# Forbids DELETE on that table. After a crash, InnoDB reuses the document ids of deleted rows, and a full-text search
+# never finds the rows that get them. Such a row would look uncommitted, so its bypass would outlast the COMMIT.
 _KEEP_WORDS: Final = """\
 CREATE TRIGGER IF NOT EXISTS zkfence_keep_bypass_words BEFORE DELETE ON zkfence_bypass_words FOR EACH ROW
 SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'zkfence: after DELETE, a bypass could outlast COMMIT. Use TRUNCATE'"""
@@ -290,7 +293,8 @@ BEGIN
     END IF;
 END"""
 
-CALL_GUARD: Final = "CALL zkfence_guard(NULL, NULL, FALSE, NULL, FALSE, NULL)"  # does nothing
+# A call that changes nothing. It fails if the guard is missing or cannot run.
+CALL_GUARD: Final = "CALL zkfence_guard(NULL, NULL, FALSE, NULL, FALSE, NULL)"
 STATEMENTS: Final = (_BYPASSES, _WORDS, _KEEP_WORDS, _UNFENCED_WRITES, _FENCE, _END, _BYPASS, _GUARD, _CHECK_TABLE)
 
 

@@ -76,8 +76,11 @@ class MySQLSettings:
 
     @property
     def writable(self) -> tuple[str, str]:
-        """SQL conditions: ``read_only`` is off, and the server is not frozen. The server enforces neither for us,
-        because administrators are exempt from the first, and our READ WRITE transactions override the second.
+        """Two SQL conditions: ``read_only`` is off, and the server is not *frozen*.
+
+        Operators freeze a server for maintenance, with the global ``transaction_read_only``. The receiver has to check
+        both settings itself, because administrators are exempt from the first, and its READ WRITE transactions override
+        the second.
         """
         return _NOT_READ_ONLY, f"NOT @@global.{self._freeze}"
 
@@ -127,7 +130,8 @@ class MySQLSettings:
     def check_server(self, resource: str, row: Sequence[object], *, lookup: bool = False) -> int:
         """Raise `UnsafeStore` if the server is read-only or not durable. Return the maximum size of a value in bytes.
 
-        A ``lookup`` of an outcome is allowed during a freeze.
+        ``lookup`` means that the caller only wants to learn whether an earlier transaction has committed. That is
+        allowed on a frozen server; see `writable`.
         """
         packet, is_read_only, is_frozen, *rest = map(text_of, row)
         if is_read_only not in _OFF:

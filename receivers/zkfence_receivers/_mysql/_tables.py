@@ -55,9 +55,10 @@ changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
     AND mark LIKE '%%","op":%%,"digest":"%%","reply":%%}}') IS NOT TRUE) > 0),
 mark = %s""".replace("<token>", """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)""")
 REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
-# Fails unless `TAKE_OVER` or `REPLACE_MARK` changed a row on a durable server. Also takes the named lock. Without
-# foreign key checks, the floor's insert trigger could mistake the session for one that loads a dump. The subquery
-# reads nothing; it only carries the index hint of `LOCK`.
+# Fails unless `TAKE_OVER` or `REPLACE_MARK` changed a row on a durable server. Also takes the named lock. It fails too
+# if foreign key checks are off, because the trigger that enforces floors could then mistake the session for one that
+# loads a dump, and skip its check. The subquery reads nothing: as in `LOCK`, its index hint fails if the table has lost
+# its primary key.
 CONFIRM: Final = """SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE),
 @zkfence_unused = (SELECT 1 FROM {0}.zkfence_resources USE INDEX (PRIMARY) WHERE FALSE)"""
 FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables

@@ -75,7 +75,7 @@ class TransactionRunner:
     def database(self) -> str:
         if not self._settings.database:
             with self._sessions.borrow() as session, translated(""):
-                session.run_first("DO 0")  # connecting reads the name
+                session.run_first("DO 0")  # opening a connection stores the database's name in the settings
         return self._settings.database[1:-1].replace("``", "`").replace("%%", "%")
 
     @contextlib.contextmanager
@@ -85,7 +85,9 @@ class TransactionRunner:
             try:
                 yield one
             except Exception as error:
-                joined.lost |= is_unusable_server(error)  # the ORM's pool would keep it after a switchover
+                # Have the ORM discard a connection to a read-only or unsafe server. Its pool would keep it after a
+                # switchover.
+                joined.lost |= is_unusable_server(error)
                 raise
 
     def _close(self, session: MySQLSession, block: TransactionBlock) -> None:

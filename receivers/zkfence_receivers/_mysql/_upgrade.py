@@ -33,7 +33,9 @@ _GRANTS: Final = """
 SELECT user, host, proc_priv FROM mysql.procs_priv WHERE db = DATABASE() AND routine_name = %s
     AND routine_type = 'PROCEDURE' AND proc_priv <> '' AND @@automatic_sp_privileges"""
 _MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
-# If a key exists, its value was created before it. A dump has the tables in name order, each with its triggers.
+# Maps a table or routine (the *witness*) to a table that is always created before it. If the witness exists and the
+# table does not, the table was dropped, or the load of a dump stopped early. A dump has the tables in name order, each
+# with its triggers.
 _REQUIRES: Final = {
     **{f"zkfence_{each}": "zkfence_resources" for each in ("resets", "outbox", "floors", "bypasses", "fence")},
     "zkfence_check_floor": "zkfence_floors",
@@ -43,7 +45,8 @@ _UNSUITABLE: Final = """
 SELECT table_name, IF(engine = 'InnoDB', 'DROP SYSTEM VERSIONING', 'ENGINE = InnoDB') FROM information_schema.tables
 WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|bypass_words)$' AND table_schema =
     DATABASE() AND (engine <> 'InnoDB' OR table_type = 'SYSTEM VERSIONED' AND table_name = 'zkfence_resources')"""
-# Trigger names are unique in a database, so `install` would take these for the triggers of the marks.
+# Selects any other table that has the floor triggers, as a renamed table of marks does. Trigger names are unique in a
+# database, so `install` would consider them installed, and leave zkfence_resources without any.
 _MISPLACED: Final = """
 SELECT HEX(event_object_table) FROM information_schema.triggers WHERE trigger_schema = DATABASE()
     AND trigger_name REGEXP '^zkfence_floor_(insert|update|delete)$' AND event_object_table <> 'zkfence_resources'"""
@@ -86,10 +89,12 @@ def check_storage(session: MySQLSession) -> None:
 
 
 def may_install(session: MySQLSession) -> bool:
-    """Return whether `install` can make this user a definer without stopping workers. May close the session.
+    """Return whether `install` should run, which makes this user the definer of the routines. May close the session.
 
-    Outdated routines still work, so keeping them is only a warning. A first installation raises `StoreFailed` instead,
-    unless the store is unused: its workers may be this same user, or the grants may follow once the tables exist.
+    If the user lacks a privilege that a definer needs (see `_definers`), the writes of other users would fail. Outdated
+    routines still work, so they are then kept, with a warning. A first installation in a store that is in use raises
+    `StoreFailed`. In an unused store, it proceeds with a warning, because the workers may be this same user, or the
+    grants may follow once the tables exist.
     """
     old, installed = outdated(session), _installed(session)
     complete = not old and all(head[2] in installed for each in STATEMENTS if (head := _HEAD.match(each)))
@@ -106,9 +111,13 @@ def may_install(session: MySQLSession) -> bool:
 
 
 def install(session: MySQLSession) -> None:
-    """Create what is missing and replace what is outdated. Anything else is not locked."""
+    """Create the tables, routines and triggers that are missing, and replace the outdated routines and triggers.
+
+    Those that are up to date are skipped, because their DDL can need an exclusive lock, for which workers would queue.
+    """
     is_mariadb = "MariaDB" in session.connection.get_server_info()
-    # A concurrent upgrade could remove the spare that holds the grants. Closing the session also releases the lock.
+    # Run one upgrade at a time on MySQL, where `_replace` parks a routine's grants on a spare copy that a concurrent
+    # upgrade could drop. After an error, closing the session releases this lock.
     if not is_mariadb and not int(session.run(f"SELECT GET_LOCK({_MUTEX}, 60) IS TRUE").fetchall()[0][0]):
         raise pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "another migration is running")
     old, installed = outdated(session), _installed(session)
@@ -125,12 +134,15 @@ def install(session: MySQLSession) -> None:
 
 
 def _replace(session: MySQLSession, kind: str, name: str, statement: str, version: int | None) -> None:
-    """Replace a routine or trigger on MySQL, which must drop it first. Meanwhile, even after an interruption, a spare
-    copy does the trigger's work, or holds the grants that DROP revokes. Calls of a missing routine fail.
+    """Replace a routine or trigger on MySQL, which has no CREATE OR REPLACE for them, and must drop it first.
+
+    A spare copy bridges the gap, even if the upgrade is interrupted. A trigger's copy does its work. A routine's copy
+    only holds the grants that DROP revokes, so calls of the routine fail until it is created again.
     """
     spare = f"{name}_spare"
     try:
-        _copy_grants(session, name, name)  # only tests the privileges
+        # Repeating the existing grants changes nothing, but fails early if this user could not restore them.
+        _copy_grants(session, name, name)
     except pymysql.Error as error:
         if version is None or code_of(error) not in DENIED:
             raise
@@ -141,7 +153,8 @@ def _replace(session: MySQLSession, kind: str, name: str, statement: str, versio
     _copy_grants(session, name, spare)
     if version is None or version < _version(statement):
         run_with_short_waits(session, f"DROP {kind} IF EXISTS {name}")
-        run_with_short_waits(session, statement.replace(" IF NOT EXISTS", "", 1))  # fails if 0.3.0 has recreated it
+        # The migrate() of 0.3.0 may have recreated the old definition since the DROP. Fail instead of keeping that.
+        run_with_short_waits(session, statement.replace(" IF NOT EXISTS", "", 1))
     _copy_grants(session, spare, name)
     run_with_short_waits(session, f"DROP {kind} {spare}")
 
@@ -162,7 +175,10 @@ def _version(definition: str) -> int:
 
 
 def _probe(session: MySQLSession, table: str) -> int:
-    """Return the error number of reading ``table``, or 0. The catalog does not distinguish missing from forbidden."""
+    """Return the error number of reading ``table``, or 0.
+
+    The catalog omits tables that the user may not access, so it cannot show whether a table is missing.
+    """
     try:
         session.run(f"SELECT 1 FROM {{0}}.{table} LIMIT 0")  # noqa: S608
     except pymysql.Error as error:
