@@ -176,7 +176,8 @@ class Keys:
     def resolve(self, body: Body) -> Body | None:
         """Return the same body under this store's prefix, or ``None`` if it is not a body of this resource.
 
-        A copied pointer still has the original's prefix. That store may be live, so its objects must not be touched.
+        A pointer contains the full key of its body. In a store that was copied to another prefix, that key still has
+        the original's prefix. The original store may be in use, so its objects must not be touched.
         """
         after_prefix = self.bodies[self.bodies.rindex("/.zkfence/") :] + body.version
         if VERSION.fullmatch(body.version) and body.key.endswith(after_prefix):
