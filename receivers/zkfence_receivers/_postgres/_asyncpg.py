@@ -85,7 +85,9 @@ class Asyncpg:
                 try:
                     yield
                 except BaseException as error:
-                    cancelled = interruptible and isinstance(error, asyncio.CancelledError)  # also on the server
+                    # When a task is cancelled, asyncpg also cancels its statement on the server, so the connection
+                    # stays usable.
+                    cancelled = interruptible and isinstance(error, asyncio.CancelledError)
                     if not (cancelled or isinstance(unadapted(error), asyncpg.PostgresError)):
                         self._connection.terminate()
                     raise
@@ -111,7 +113,9 @@ class Asyncpg:
                 query, None, named="", use_cache=False, ignore_custom_codec=True, record_class=asyncpg.Record
             )
             state.mark_unprepared()
-            if statement.parameters is not None:  # the others can contain values, such as a block's transaction id
+            # A statement without parameters can have values in its text, such as a block's transaction id, so caching
+            # those would fill the cache with entries that are never used again.
+            if statement.parameters is not None:
                 known[query] = state
         rows, tag, _ = await connection._protocol.bind_execute(state, statement.parameters or (), "", 0, True, None)
         return Result([[_raw(value) for value in row] for row in rows], tag.decode())

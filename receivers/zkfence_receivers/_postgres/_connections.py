@@ -96,7 +96,10 @@ class PooledConnections(ConnectionSource):
         self._own_session: WeakKeyDictionary[Connection, bool] = WeakKeyDictionary()
 
     def take(self) -> Connection:
-        """Skip read-only connections. There are at most ``pool_size``, including those still being opened."""
+        """Take a connection from the pool, discarding any that is known to be read-only (see `READ_ONLY`).
+
+        The pool has at most ``pool_size`` of those, including the ones still being opened, which bounds the loop.
+        """
         connection = self._take_probed()
         for _ in range(self._pool.get_stats()["pool_size"] if connection in READ_ONLY else 0):
             connection.pgconn.finish()  # close() may return it to the pool instead
@@ -383,7 +386,10 @@ class BorrowedConnection:
 
 
 def connect_if_extra(limit: ConnectionLimit, slot: Slot, connect: Callable[[], object]) -> None:
-    """Connect now if the request started only because the limit had risen, and wait for another slot if that fails."""
+    """Connect now if the request has an *extra* slot, which it got only because the connection limit had risen.
+
+    The server may reject that additional connection. The request then waits for another slot instead of failing.
+    """
     while slot.is_extra:
         with contextlib.suppress(Unreachable):
             connect()

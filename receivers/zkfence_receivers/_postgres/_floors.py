@@ -13,8 +13,10 @@ from ..words import Token
 
 _STALE: Final = REJECTIONS["stale-token"]
 
-# A rebuilt marks table has no triggers, and may have lost rows too, so no mark may be created without them. An
-# old snapshot still sees a trigger that was dropped or disabled, but the row's xmax is then a committed transaction.
+# `TRIGGERS_FIRE` is true if both triggers on the marks exist and are enabled. A table that was rebuilt has no triggers,
+# and may have lost rows too, so no mark may be created without them. A transaction with an old snapshot still sees the
+# catalog row of a trigger that was dropped or disabled since. That row's xmax, the id of the transaction that deleted
+# or updated it, is then a committed transaction, so such rows do not count.
 _RECENT_XID: Final = "pg_snapshot_xmax(pg_current_snapshot())::text::bigint"  # for extending xmax to 64 bits
 TRIGGERS_FIRE: Final = f"""(SELECT count(*) = 2 FROM pg_trigger WHERE tgrelid = to_regclass({{marks_literal}})
             AND tgname IN ('check_floor', 'keep_written') AND tgenabled IN ('O', 'A')

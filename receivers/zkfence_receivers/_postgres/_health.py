@@ -16,7 +16,10 @@ from ._steps import Send, Statement, Steps
 
 
 def trial_commit(protocol: PostgresProtocol) -> Steps[None]:
-    """Commit a transaction that leaves no row. It writes WAL, so it waits for the disk and synchronous standbys."""
+    """Commit a transaction that inserts a mark and rolls the insertion back to a savepoint, so that it leaves no row.
+
+    The insertion still writes WAL, so the commit waits for the disk and for synchronous standbys, as a worker's does.
+    """
     insert = protocol.tables.reserve(f"{RESOURCE}-{os.urandom(8).hex()}", Mark(Token(2**63 - 1), None, LOCK, ""))
     durable, save, undo = (each.encode() for each in (f"SELECT {KEEP_DURABLE}", "SAVEPOINT s", "ROLLBACK TO s"))
     try:

@@ -91,7 +91,10 @@ class OutboxBackend:
 
 @contextmanager
 def _translated(resource: str) -> Generator[None, None, None]:
-    """Keep the driver's error as the cause, from which the block finds out whether its holder was replaced."""
+    """Translate a driver's error, and keep it as the cause.
+
+    If the connection was lost, `explain_error` needs that cause to check whether a newer holder has taken over.
+    """
     try:
         yield
     except ConnectionLost as lost:

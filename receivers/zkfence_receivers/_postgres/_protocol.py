@@ -20,13 +20,17 @@ from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, Pos
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less than 2**30
-# Looks for the trigger's function, so that a dropped table is an error.
+# Selects a row if the schema has floors. It looks for the trigger's function instead of the table, so that a dropped
+# table causes an error, and is not mistaken for a schema from before floors existed.
 _HAS_FLOORS: Final = """
     SELECT FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname = 'check_floor'"""
-# Wraps a query, and fails on a standby, which cannot assign a transaction id.
+# Wraps a query so that it fails on a standby, which cannot assign a transaction id. A proxy can send any single
+# statement to a standby, whose mark and data may be outdated.
 _VERIFIED: Final = b"SELECT r.*, CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id() END FROM (%b) AS r"
-# A proxy takes the first query for a read. Pgpool-II chooses the server for reads at random, once for each session.
+# For `check_routing`. A proxy that balances load treats `_PLAIN_READ` as an ordinary read, and may send it to a
+# standby, where it returns "on". Pgpool-II chooses the server for reads at random, once for each session, so the check
+# tries several sessions.
 _PLAIN_READ: Final = Statement(b"SELECT current_setting('transaction_read_only')")
 _STANDBYS: Final = Statement(b"SELECT FROM pg_stat_replication")
 _UNLESS_REPLICA: Final = b" WHERE current_setting('session_replication_role') <> 'replica'"
@@ -187,7 +191,9 @@ class PostgresProtocol:
         try:
             stamps, claims = {resource: request.stamp}, [request] if request.action in CLAIMS else []
             [locked] = yield from lock(tables, self.settings, stamps, "READ COMMITTED", claims=claims, lookup=retrying)
-            if retrying:  # in a frozen database, a retry may only find that the first attempt was applied
+            # A retry locks the row in READ WRITE mode, so that even in a frozen database it can find out that the first
+            # attempt was applied. It must not change anything there, so restore the default mode.
+            if retrying:
                 yield Send((_RESPECT_FREEZE,))
             decision = request.judge(locked.mark, data_present=locked.data_present)
             mark = decision.mark

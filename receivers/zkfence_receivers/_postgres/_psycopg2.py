@@ -26,7 +26,9 @@ class Psycopg2:
     def send(self, step: Send) -> list[Result]:
         with converted_errors(self._connection):
             if status_of(self._connection) is TransactionStatus.IDLE:
-                self._connection.rollback()  # after a COMMIT statement, psycopg2 would send no BEGIN
+                # psycopg2 tracks the transaction itself, and does not notice a COMMIT that was sent as a statement.
+                # Reset that state, or it would send no BEGIN.
+                self._connection.rollback()
             return [self._execute(statement) for statement in step.statements]
 
     def commit(self, step: Commit) -> list[Result]:
@@ -41,8 +43,9 @@ class Psycopg2:
             notices, connection.notices = connection.notices, earlier
         for notice in notices:
             earlier.append(notice)
-            # Only a notice's translated text is available. In every language, the warning that a synchronous standby
-            # has not confirmed the commit has a second line, its DETAIL.
+            # If the wait for a synchronous standby is cancelled, the server only warns, and reports the COMMIT as
+            # successful. psycopg2 provides only the translated text of a notice, so recognize that warning by its form:
+            # in every language, it has a second line, its DETAIL.
             is_warning = not notice.startswith(("NOTICE", "INFO", "LOG", "DEBUG"))
             if is_warning and "\n" in notice.rstrip() and results[0].rows[0][-1]:
                 raise ConnectionLost(psycopg.OperationalError(notice))

@@ -197,10 +197,12 @@ class PostgresReceiver(Receiver):
                 await runner.finish()
 
     async def _abandon(self, runner: JoinedConnection | BorrowedConnection, block: PostgresBlock) -> None:
-        """anyio also cancels the driver's attempt to cancel a statement, so the driver just closes the connection. The
-        server would notice that only after the statement, and keep the marks locked until then.
+        """Cancel the running statement of a block whose task was cancelled and whose connection is lost.
+
+        The driver normally does that itself. But anyio also cancels that attempt, so the driver just closes the
+        connection. The server would notice that only after the statement, and keep the marks locked until then.
         """
-        await runner.finish()  # a pool may have no other connection
+        await runner.finish()  # release the connection first, because a pool may have no other one
         with contextlib.suppress(ReceiverError, TimeoutError):
             async with asyncio.timeout(_CANCEL_TIMEOUT):
                 await self._run(cancel_statement(self._protocol, block))

@@ -23,11 +23,15 @@ from ._steps import Reconnect, Restart, Row, Send, Statement, Steps
 Progress: TypeAlias = tuple[bytes, bytes | None]  # the PID of a COPY, and the bytes that it has processed
 
 READ_FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
-# Only READ COMMITTED is certain to see a new floor. The table's size does not depend on the snapshot.
+# For `check_replica`. The first column is true if the store has protected tables, or may have floors that this
+# transaction cannot see: only READ COMMITTED is certain to see a new floor. The second is the size of the floors table,
+# which does not depend on the snapshot, and is NULL if the table is empty or missing.
 _USES_TRIGGERS: Final = """SELECT nullif(size > 0 AND current_setting('transaction_isolation') <> 'read committed'
     OR EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc(quote_ident({name}) || '.protected')), false),
     nullif(size, 0) FROM pg_relation_size(to_regclass({floors_literal})) AS size"""
-# A schema that predates floors has no triggers. Read the catalogs, because the snapshot may predate its migration.
+# Selects a row if the floor triggers work, or if the schema predates floors and so needs none. The table and the
+# function are looked up in the catalogs, with the same snapshot as the triggers. to_regclass() alone ignores the
+# snapshot, so after a concurrent migration it would find the table while the triggers still seem to be missing.
 _MAY_CREATE_MARK: Final = f"""SELECT WHERE {TRIGGERS_FIRE}
     OR NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass({{floors_literal}}))
     AND NOT EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc(quote_ident({{name}}) || '.check_floor'))"""  # noqa: S608
@@ -61,10 +65,13 @@ def lock(
     restarts the transaction, and a broken idle connection is replaced once.
 
     Raises `StoreBusy` after waiting ``lock_timeout`` in total. If the requests are ``claims`` that the committed marks
-    admit, a stalled session that holds the row is terminated at that point, and the wait is repeated once. The wait is
-    interrupted ``idle_timeout`` before its end, to note how far each COPY has come.
+    admit, a stalled session that holds the row is terminated at that point, and the wait is repeated once. A COPY that
+    is making progress is not stalled. To detect that, the wait is interrupted ``idle_timeout`` before its end, to note
+    how far each COPY has come.
 
-    A ``lookup`` of an outcome can lock the rows in a frozen database too.
+    ``lookup`` means that the caller wants to learn whether an earlier transaction has committed. The rows are then
+    locked in READ WRITE mode, which also works if an operator has *frozen* the database by making read-only its
+    default.
     """
     replaced, terminated, resource = False, set(), ""
     copies: set[Progress] | None = None
@@ -93,7 +100,9 @@ def lock(
                 deadline = time.monotonic() + settings.idle_timeout
                 if restartable:
                     continue
-                if copies:  # the ORM's transaction has failed, so it cannot wait for the row again
+                if copies:
+                    # The timeout has aborted the ORM's transaction, which cannot wait for the row again. Sleep instead,
+                    # to see whether each COPY makes progress.
                     yield Send((Statement(b"SELECT pg_sleep(%f)" % settings.idle_timeout),), autocommit=True)
             freed = resource not in terminated and (yield from _terminate_stalled(tables, settings, resource, copies))
             if not (freed and restartable):
@@ -114,7 +123,11 @@ def lock(
 
 
 def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
-    """Raise if a grant is known to be lost, or if a committed mark or floor, which needs no lock, rejects it."""
+    """Raise if a waiting claim is already known to be stale, so that it cannot terminate the current holder's session.
+
+    That is so if its grant is known to be lost, or if the committed mark or floor rejects it. Reading those needs no
+    lock.
+    """
     floors = floors_in((yield from _rows_if_possible(tables.statement(READ_FLOORS))))
     for claim in claims:
         [found] = yield Send((tables.mark(claim.resource),), autocommit=True)
@@ -125,7 +138,11 @@ def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
 
 
 def check_replica(tables: Tables, resource: str, server: Row, *, retiring: bool = False) -> Steps[None]:
-    """Raise if the session skips triggers that the store needs. Call it after inserting a mark: floors can rise."""
+    """Raise if ``session_replication_role`` is ``replica``, which skips triggers, and the store depends on triggers.
+
+    ``server`` is a row of `SERVER_SETTINGS`. If a mark is inserted, call this afterwards, because the first floor may
+    be raised at any time before that.
+    """
     if server[4] == b"replica":
         [[needed, has_rows]] = (yield Send((tables.statement(_USES_TRIGGERS),)))[0].rows
         if retiring or needed or (has_rows and (yield Send((tables.statement(READ_FLOORS),)))[0].rows):

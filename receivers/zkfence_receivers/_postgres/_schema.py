@@ -23,7 +23,8 @@ _NAMES: Final = ("marks", "data", "resets", "outbox", "floors", "write_next")
 # Selects the schemas that once had this name. A function's source keeps the schema's name from before a rename.
 RENAMED: Final = """SELECT nspname FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
         WHERE nspname <> {name} AND proname = 'write_next' AND strpos(prosrc, 'UPDATE ' || {marks_literal}) > 0"""
-# Selects a message for each change that loses marks. A renamed schema is not one if a backup has taken its place.
+# Selects a message for each change to the schema that can lose marks. A renamed schema is not reported if another one
+# has taken its name, because that may be a restored backup.
 HAZARDS: Final = """
     SELECT concat('the table ', c.oid::regclass, ' is unlogged, so a crash or failover empties it. If one has ',
         'happened, restore a backup. Otherwise run ALTER TABLE ', c.oid::regclass, ' SET LOGGED') AS hazard

@@ -21,16 +21,20 @@ from ._steps import AsyncConnection, Connection, Row, Send, Statement, begin_mod
 C = TypeVar("C", "Connection", "AsyncConnection")
 L = TypeVar("L")
 
-# Seconds. Bounds how long the receiver stays on a server after its address has moved, if nothing else reveals that.
+# Seconds after which a connection is replaced. After a switchover, the address leads to another server, and an open
+# connection may show no sign of that. This bounds how long the receiver stays on the old one.
 LIFETIME: Final = 300.0
-# Connections to a standby or a frozen database. They are not reused, because they would stay read-only after the
-# address has moved or the database was thawed. The parameters that the server reports would not do: poolers cache them.
+# Connections to a standby, or to a database that an operator has *frozen* with default_transaction_read_only. They are
+# not reused, because they would stay read-only after the address has moved or the freeze has ended. They are detected
+# by a query or an error, because poolers cache the parameters that the server reports.
 READ_ONLY: Final[WeakSet[Connection | AsyncConnection]] = WeakSet()
 ON_PRIMARY: Final = b"/*NO LOAD BALANCE*/ "  # Pgpool-II's prefix for a query that must not go to a standby
 _IS_READ_ONLY: Final = b"pg_is_in_recovery() OR current_setting('default_transaction_read_only')::boolean"
 PROBE: Final = Send((Statement(ON_PRIMARY + b"SELECT pg_backend_pid(), " + _IS_READ_ONLY),))
-# Resets the role when the transaction commits. Deferred triggers still run with the block's role. The replication role
-# is only read, because resetting it requires a privilege; if `RESET_ROLE` lacks that, the connection is closed.
+# Undoes a block's SET ROLE when the transaction commits. It resets the session's role, and sets the block's role again
+# for this transaction only, so that deferred triggers still run with it. The replication role is only read, because
+# resetting it requires a privilege. If it is "replica", `RESET_ROLE` runs after the block, and the connection is closed
+# if that fails.
 ROLE_AT_COMMIT: Final = b"""set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0),
     true), current_setting('session_replication_role')"""
 _RESET: Final = b"""RESET SESSION AUTHORIZATION; RESET ROLE; SELECT set_config(name, NULL, false) FROM pg_settings
@@ -56,7 +60,11 @@ class Turn(Generic[L]):
         _holding.set(self._id)  # tasks that the holder starts inherit it
 
     def timeout_for(self, me: object, settings: PostgresSettings) -> float:
-        """A block may be waiting for a task that it started, which must fail before the server ends the session."""
+        """Return how long the thread or task ``me`` may wait for the connection.
+
+        The holder itself would wait forever. A task that the holder has started may be one that its block is waiting
+        for. It must give up before ``idle_timeout``, when the server would terminate the block's session.
+        """
         if self.holder == me:
             return 0
         return settings.idle_timeout / 2 if _holding.get() is self._id else settings.lock_timeout
@@ -79,8 +87,10 @@ def session_user(connection: Connection | AsyncConnection) -> bytes:
 
 
 def alias_of(connection: C) -> C:
-    """Return a second object for the connection. It shares the prepared statements, and the lock, so that the receiver
-    waits for a statement in flight.
+    """Return a second object for the same connection, which `block_mode` can disable when the block ends.
+
+    It shares the original's prepared statements. It also shares its lock, so that the receiver waits for a statement
+    that is in flight on the alias.
     """
     alias = object.__new__(connection.__class__)
     _copy_attributes(unwrapped(connection), alias)
@@ -95,8 +105,10 @@ def _copy_attributes(source: object, target: object, skipped: tuple[str, ...] = 
 
 @contextlib.contextmanager
 def block_mode(lent: Connection | AsyncConnection, connection: object) -> Generator[None, None, None]:
-    """Run the user's block on ``lent``. If that is an alias of ``connection``, it and its cursors fail afterwards.
-    Otherwise a task that outlives its block could add statements to the transaction of the next one.
+    """Run the user's block on ``lent``, the connection object that the block receives.
+
+    If that is an alias of ``connection`` (see `alias_of`), it and its cursors are disabled afterwards. Without that, a
+    task that outlives its block could add statements to the transaction of the next one.
     """
     try:
         with begin_mode(lent, "READ ONLY") if hasattr(lent, "pgconn") else contextlib.nullcontext():
@@ -109,9 +121,10 @@ def block_mode(lent: Connection | AsyncConnection, connection: object) -> Genera
 
 @cache
 def _ended(kind: type) -> type:
-    """Return a subclass that performs no I/O, all of which passes through ``wait``. Fetched results stay readable.
+    """Return the subclass that a block's connection object gets when the block ends. It rejects all I/O.
 
-    Programs call ``commit()`` and ``rollback()`` out of habit, so those do nothing, as on any idle connection.
+    psycopg performs all I/O through ``wait``, so results that were already fetched stay readable. Programs call
+    ``commit()`` and ``rollback()`` out of habit, so those do nothing, as on any idle connection.
     """
 
     def reject(*arguments: object, **options: object) -> NoReturn:

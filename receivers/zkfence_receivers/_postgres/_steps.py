@@ -116,7 +116,8 @@ class FirstError:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, psycopg.errors.PipelineAborted):  # it may have replaced the cause while the pipeline ended
+        # While it ends the pipeline, psycopg can raise this for a skipped statement, on top of the real error.
+        if isinstance(error, psycopg.errors.PipelineAborted):
             self._error = self._error or error.__context__
         if self._error is not None and isinstance(error, psycopg.Error | None):
             raise self._error from None

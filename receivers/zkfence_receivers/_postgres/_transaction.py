@@ -35,7 +35,8 @@ from ._steps import (
 )
 
 _MAX_UPSERT_ROWS: Final = 100  # limits the number of prepared statements, one per row count
-# The resource's advisory lock rules out an unrelated transaction that has the same id on another server.
+# Cancels the statement of the transaction with this id. After a failover, an unrelated transaction on the new server
+# can have the same id, so the session must also hold the resource's advisory lock, as every block does.
 _CANCEL: Final = """SELECT pg_cancel_backend(pid) FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE backend_xid =
     %s::xid8::xid AND locktype = 'advisory' AND (classid::bigint << 32 | objid::bigint) = %s::bigint"""
 
@@ -157,7 +158,7 @@ def close_block(
     except ConnectionLost as error:
         yield from _resolve_outcome(protocol, block, error, by_user=not committing)
         return
-    except InFailedSqlTransaction:  # asyncpg's status does not show it
+    except InFailedSqlTransaction:  # unlike other drivers, asyncpg does not report INERROR for a failed transaction
         yield from _reject_failed(protocol, block)
     except psycopg.Error as error:
         if hasattr(connection, "pgconn") or error.__cause__ is None:
@@ -190,7 +191,9 @@ def _run_check(step: Send | Commit, connection: Connection | AsyncConnection) ->
     try:
         yield step
     except DivisionByZero:
-        if status_of(connection) is TransactionStatus.IDLE:  # raised by a deferred trigger during COMMIT
+        if status_of(connection) is TransactionStatus.IDLE:
+            # The check signals a different transaction by dividing by zero, which leaves that transaction open. If none
+            # is open, the error came from a deferred trigger during COMMIT.
             raise
         return False
     return True
