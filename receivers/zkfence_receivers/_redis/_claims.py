@@ -34,7 +34,8 @@ from ..words._stamp import is_numbered
 from ._keys import AllowedKeys
 from ._protocol import ResourceStamps, unknown_change
 
-MAX_RESOURCES: Final = 3_900  # one MSET stores all marks, and Lua's stack is limited to 8,000 values
+# The limit for one change. One MSET stores all marks, with a key and a value each, and Lua's stack holds 8,000 values.
+MAX_RESOURCES: Final = 3_900
 
 
 class Claims:
@@ -135,9 +136,11 @@ class Claims:
 
     @contextmanager
     def _retrying(self, stamps: ResourceStamps) -> Iterator[None]:
-        """Errors such as `StaleToken` say that nothing was changed, which is true of the retry but not of the change.
+        """Keep the failure of a retry from being read as proof that the change was never applied.
 
-        With one resource, programs written for earlier releases expect the retry's own error, so it only gets a note.
+        Errors such as `StaleToken` mean that nothing was changed, which is true of the retry, but the first attempt may
+        have been applied. With several resources, they become `OutcomeUnknown`. With one, programs written for earlier
+        releases expect the retry's own error, so it only gets a note.
         """
         try:
             yield

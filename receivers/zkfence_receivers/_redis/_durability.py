@@ -96,7 +96,8 @@ def failover_risk(info: Info, awaited: int = 0) -> str | None:
 class Findings:
     """The result of a settings check. ``problems`` holds error messages, and ``unknown`` names unreadable settings.
 
-    ``only_settings`` is false if a problem would remain for a user who accepts the risk of the persistence settings.
+    ``only_settings`` is true if all problems are unsafe values of the required settings. Only then does the error
+    suggest skipping the check, because other problems, such as a server that is a replica, would remain.
     """
 
     def __init__(self, settings: Mapping[str, str], info: Info) -> None:

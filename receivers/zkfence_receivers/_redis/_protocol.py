@@ -49,12 +49,16 @@ from ._wire import (
 )
 
 T = TypeVar("T")
-ResourceStamps: TypeAlias = dict[str, Stamp]  # of one pipeline or script; the first is for its handle's resource
+# The stamp for each resource of one pipeline or script. The first is for the resource of its own handle.
+ResourceStamps: TypeAlias = dict[str, Stamp]
 
 MAX_VALUE: Final = 512 * 2**20  # bytes; the default of proto-max-bulk-len
 _MIN_VALUE_LIMIT: Final = 2**20  # the lowest value that proto-max-bulk-len can be set to
 
-_REPLICA_AOF_HINT: Final = "Replicas need `appendonly yes` too, because they confirm only what they have persisted"
+_DELIVERY_TIMEOUT: Final = b"20"  # milliseconds
+_REPLICA_AOF_HINT: Final = (
+    "Replicas confirm only what they have synced to disk, so they need `appendonly yes` and `appendfsync always` too"
+)
 _NOT_COMPILED: Final = re.compile("Error compiling script|shebang|scripting engine")
 _WITH_PAYLOAD: Final = frozenset({Action.WRITE, Action.CHANGE})
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE, Action.CHANGE})
@@ -146,16 +150,22 @@ class Call(Exchange[T]):
         if not self._waits:
             return self._round_trip(packed, checked=True)
         # WAIT covers only the writes of its own connection, so send it together with the call.
-        return self._round_trip(packed + wait_command(self._options, use_waitaof), 2, checked=True)
+        waits = wait_commands(self._options, use_waitaof)
+        return self._round_trip(b"".join([packed, *waits]), 1 + len(waits), checked=True)
 
     def _replication_error(self) -> str | None:
-        return replication_error(self._options, self._confirmations[0]) if self._waits else None
+        return replication_error(self._options, self._confirmations[-1]) if self._waits else None
 
 
-def wait_command(options: DurabilityOptions, use_waitaof: bool) -> bytes:
+def wait_commands(options: DurabilityOptions, use_waitaof: bool) -> list[bytes]:
+    """Return the commands that wait for replicas. Pass the last one's response to `replication_error`."""
     replicas = b"%d" % options.replicas
     timeout = b"%d" % max(1, round(options.replicas_timeout * 1000))
-    return pack(b"WAITAOF", b"1", replicas, timeout) if use_waitaof else pack(b"WAIT", replicas, timeout)
+    if not use_waitaof:
+        return [pack(b"WAIT", replicas, timeout)]
+    # WAITAOF asks the replicas only once. If that question arrives together with the write, they answer before their
+    # fsync, and next report a second later. A short WAIT first gives them the time to receive the write.
+    return [pack(b"WAIT", replicas, _DELIVERY_TIMEOUT), pack(b"WAITAOF", b"1", replicas, timeout)]
 
 
 def replication_error(options: DurabilityOptions, confirmations: object) -> str | None:
@@ -192,7 +202,11 @@ class Change(Request):
 
     @property
     def digest(self) -> str:
-        """Cover the resources too, because a duplicate on one mark is taken as proof that all were changed."""
+        """The digest of the payload and, if there are several resources, of their names.
+
+        A duplicate on one mark is taken as proof that all resources were changed, which holds only if the first attempt
+        had the same resources.
+        """
         names = pack(*sorted(name.encode() for name in self.stamps)) if self.also else b""
         return digest_of(self.action, self.payload + names)
 
@@ -279,10 +293,10 @@ class Perform(Call[Reply]):
             elif request.script:
                 outcome = response.pop() if isinstance(response[-1], list) else ()
         found = read_result(request.resource, response)
-        request.raise_refusal(found.verdict, found.mark, floor=found.floor)
-        missing = self._replication_error()
-        if missing is not None:
+        # Check the replicas first, because a duplicate can raise AlreadyApplied, which reports success.
+        if found.verdict in (Verdict.ADMITTED, Verdict.DUPLICATE) and (missing := self._replication_error()):
             raise self._unknown(missing)
+        request.raise_refusal(found.verdict, found.mark, floor=found.floor)
         if outcome is not None:
             return ScriptReply(duplicate=found.verdict is Verdict.DUPLICATE, outcome=outcome)
         return self._reply(found)
@@ -353,7 +367,10 @@ class Query(Exchange[T]):
         return error if isinstance(error, ReceiverError) else read_failed(self, error)
 
     def _read_from_master(self, command: bytes) -> Steps[object]:
-        """Run ``command`` on the key. HELLO reports the role and, unlike ROLE, needs no permission."""
+        """Run ``command`` on the key, and raise `ReadOnlyServer` if a replica, which may lag, has responded.
+
+        The role comes from HELLO, which needs no permission, unlike ROLE.
+        """
         response, server = yield from self._read_with_hello(command)
         if server.get(b"role") == b"replica" and not isinstance(response, Exception):
             raise ReadOnlyServer(self.resource, f"{self.resource!r}: the server is a replica; {FIND_MASTER}")

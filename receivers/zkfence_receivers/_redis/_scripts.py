@@ -42,7 +42,9 @@ class Scripts:
             if why := claims.allowed.rejection_reason(name):
                 claims.reject(why)
         script = fenced_script(code)
-        identity = [script.sha.encode(), self._nonce if claims.may_collide else b""]  # affects only the digest
+        # The script ignores these values, but they enter the request's digest. The nonce keeps the equal requests of
+        # two processes that count from the same stamp from being taken for duplicates.
+        identity = [script.sha.encode(), self._nonce if claims.may_collide else b""]
         payload = pack_list([pack_list([*map(pack_text, each)]) for each in (names, values, identity)])
 
         def request(stamps: ResourceStamps) -> Change:

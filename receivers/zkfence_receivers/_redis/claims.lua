@@ -1,8 +1,9 @@
 -- Judging and recording a pipeline or script that runs under the claims of one or more resources.
 --
 -- Each additional resource appends its mark and data keys to KEYS, and its sender and number to ARGV, after the
--- payload. Only scripts accept them. A script is selected by its hash, but a function by its name, and an older
--- library would ignore the additional arguments and check only the first mark.
+-- payload. These are accepted only if this code runs as a script (EVALSHA), not as a function (FCALL). A function is
+-- selected by its name, so the server may have it from an older library, which would ignore the additional arguments
+-- and check only the first mark. A script is selected by the hash of its source.
 
 -- Returns a {key, new mark} pair for each resource, or nil and a response. The rejection of the n-th additional
 -- resource is reported as {'also', n, rejection}.
