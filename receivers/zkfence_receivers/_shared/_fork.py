@@ -23,7 +23,8 @@ class ForkAware(Protocol):
 _pid = os.getpid()  # the process that the registered state belongs to
 _hooks: Final[list[Callable[[], None]]] = []
 _instances: Final[weakref.WeakSet[ForkAware]] = weakref.WeakSet()
-_guards: Final[dict[int, threading.RLock]] = {}  # by process, because an inherited lock may be held forever
+# One lock for each process id. A lock that another thread held during the fork would never be released in the child.
+_guards: Final[dict[int, threading.RLock]] = {}
 
 
 def after_fork(hook: Callable[[], None]) -> None:
@@ -34,7 +35,8 @@ def after_fork(hook: Callable[[], None]) -> None:
 
 def register_fork_hook(instance: ForkAware) -> None:
     """Call ``instance.reset_after_fork()`` in every forked child. Only a weak reference is kept."""
-    notice_fork()  # otherwise an earlier fork would later reset what this process has created
+    # Handle an unnoticed fork first. If its hooks ran later, they would reset this instance, which is not inherited.
+    notice_fork()
     _instances.add(instance)
 
 
