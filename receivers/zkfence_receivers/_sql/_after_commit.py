@@ -14,11 +14,14 @@ _DATABASE_MODULES: Final = tuple(
 
 
 def report_commit(error: BaseException, ended: TransactionEnded) -> None:
-    """Raise ``ended`` if a retrying caller could take ``error`` for a rollback. Otherwise add it as a note, so that
-    the program can still catch its own exceptions.
+    """Report that the block has committed, although ``error`` was raised. ``ended`` is the error that states this.
+
+    Callers take zkfence's and the database's errors for a rollback, and would repeat the block, so ``ended`` is raised
+    in their place. Any other error only gets it as a note, so that the program can still catch its own exceptions.
     """
     packages = (frame.f_globals.get("__package__") for frame, _ in traceback.walk_tb(error.__traceback__))
-    if isinstance(error, OSError) and "asyncpg" in packages:  # it has no class of its own for a failure to connect
+    # asyncpg raises a plain OSError if it cannot connect, so only the traceback shows that it is a database error.
+    if isinstance(error, OSError) and "asyncpg" in packages:
         raise ended from error
     if _reports_outcome(error):
         raise ended from error

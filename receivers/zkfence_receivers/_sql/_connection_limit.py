@@ -16,10 +16,15 @@ from .._shared._fork import notice_fork, register_fork_hook
 from ..words import StoreBusy
 
 _DEFAULT_LIMIT: Final = 10
-_CEILING: Final = 40  # for the default limit; two processes stay below PostgreSQL's default of 100 connections
+# The default limit can rise to this. Two processes then still stay below PostgreSQL's default of 100 connections.
+_CEILING: Final = 40
 _CHECK_INTERVAL: Final = 0.1  # seconds
-_IDLE_CHECKS: Final = 5  # counting checks instead of time ignores pauses of the whole process
-_GROWTH_PAUSE: Final = 5.0  # seconds; shorter than the default idle_timeout, in case the open blocks are deadlocked
+# The limit rises after this many consecutive checks have found every block idle. Checks are counted instead of time, so
+# that a pause of the whole process does not look like idleness.
+_IDLE_CHECKS: Final = 5
+# Seconds for which the limit stays normal after an extra connection has failed. This is shorter than the default
+# idle_timeout, so that the limit can rise again before the server terminates blocks that are deadlocked.
+_GROWTH_PAUSE: Final = 5.0
 # Requests for one resource run one at a time in the database, so more connections would only wait for its mark.
 _PER_RESOURCE: Final = 3
 
@@ -88,8 +93,9 @@ class ConnectionLimit:
     def wait_again(self, slot: Slot) -> None:
         """Give up an extra slot for which no connection could be opened, and wait at the front of the queue.
 
-        A request with an extra slot must connect before it does anything else. Any failure counts, because PostgreSQL
-        reports its limits without an error code. If the server is down, the request fails once it has a normal slot.
+        A request with an extra slot must connect before it does anything else, so that it can still go back to waiting.
+        Any failure to connect counts as a full server, because PostgreSQL reports its connection limits without an
+        error code. If the server is in fact down, the request fails once it has a normal slot.
         """
         ready = threading.Event()
         with self._lock:
@@ -101,7 +107,8 @@ class ConnectionLimit:
 
     def _wait(self, slot: Slot, ready: threading.Event) -> None:
         slot.deadline = min(slot.deadline, time.monotonic() + self._timeout)
-        interval = _CHECK_INTERVAL * (1 + len(self._waiting) // _CEILING)  # keeps a long queue cheap
+        # Every waiter polls, so in a long queue each does it less often.
+        interval = _CHECK_INTERVAL * (1 + len(self._waiting) // _CEILING)
         while not ready.wait(min(interval, slot.deadline - time.monotonic())):
             if time.monotonic() >= slot.deadline:
                 raise self._busy(slot.resources)

@@ -8,7 +8,9 @@ from typing import Any
 
 def is_readable(sock: Any) -> bool:
     """Return whether a socket or file descriptor has pending input or was closed by the peer, without waiting."""
-    if not hasattr(select, "poll"):  # eventlet removes it. Unlike the built-in select(), its own accepts any descriptor
+    # poll() is preferred, because the built-in select() rejects high descriptor numbers. eventlet removes poll(), but
+    # its own select() has no such limit.
+    if not hasattr(select, "poll"):
         return bool(select.select([sock], [], [], 0)[0])
     poll = select.poll()
     poll.register(sock, select.POLLIN)

@@ -36,7 +36,8 @@ class OpenBlock:
         return self
 
     def __exit__(self, *error: object) -> None:
-        notice_fork()  # before the commit or the rollback
+        # A child that was forked inside the block must notice that now, or it would end its parent's transaction.
+        notice_fork()
         if not self.inherited:
             del _open[self._key]
 

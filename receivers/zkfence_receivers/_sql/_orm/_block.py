@@ -126,7 +126,11 @@ class OrmBlock(ABC):
         """Roll back uncommitted changes, and leave the session ready for the next block."""
 
     def _note_cancellation(self, error: BaseException) -> None:
-        """anyio cancels every await, so the ORM's cleanup can replace the cancellation that has the commit's note."""
+        """If the block was cancelled during or after its commit, add a note to ``error`` that it may have committed.
+
+        The first cancellation already gets that note. But anyio cancels every await, so the ORM's cleanup can raise
+        another cancellation, which replaces it.
+        """
         interrupted = self._exiting and not isinstance(self._guard.ended, Exception | None)
         if (interrupted or self._committed) and not (isinstance(error, Exception) or hasattr(error, "__notes__")):
             note_interrupted_commit(error, self.job.resource)

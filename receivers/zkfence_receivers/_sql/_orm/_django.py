@@ -81,7 +81,8 @@ class DjangoBlock(OrmBlock):
             atomic.__enter__()
         except Error as error:  # MySQL closes a connection that was idle for hours, for example waiting for a lock
             self._connection.close()
-            atomic.__exit__(type(error), error, None)  # query caches count the blocks that were entered
+            # Libraries such as query caches wrap atomic() and count its entries, so exit the one that failed.
+            atomic.__exit__(type(error), error, None)
             atomic.__enter__()
         self._atomic = atomic
         return Joined(self._connection.connection)
@@ -139,8 +140,9 @@ class DjangoBlock(OrmBlock):
 
         with connection.wrap_database_errors:
             self._commit_fence()
-        # Libraries that wrap atomic() expect the hooks to run inside its exit. Take over its two steps on this
-        # connection, because Django would send another COMMIT, and drop the hooks if the connection has been lost.
+        # The fence has committed, but libraries that wrap atomic() expect the commit hooks to run inside its exit. That
+        # exit calls commit(), and then set_autocommit(), which runs the hooks. Replace both on this connection:
+        # Django's own would send another COMMIT, and would drop the hooks if the connection has been lost.
         connection.commit, connection.set_autocommit = lambda: None, finish
         try:
             self._leave_atomic(None)

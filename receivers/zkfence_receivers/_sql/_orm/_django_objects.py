@@ -243,7 +243,8 @@ def _reiterable(value: object) -> object:
 def _after_refresh(instance: Any, using: object = None, fields: Any = None, *_: object, **__: object) -> None:
     _after_load(instance, fields)
     if instance._state.db and (block := _block_on(instance._state.db)):
-        block.snapshot_on_commit(instance, fields)  # override the commit hook of an earlier save
+        # An earlier save() in this block may have scheduled its values to be recorded on commit. Override them.
+        block.snapshot_on_commit(instance, fields)
 
 
 def _captures(method: Any, plain: object, depth: int = 8) -> bool:
@@ -312,7 +313,9 @@ def _install() -> None:
     for iterable in (ModelIterable, RawModelIterable):
         iterable.__iter__ = _with_query_time(iterable.__iter__)
     ForwardOneToOneDescriptor.get_object = get_object
-    for model in _with_subclasses(models.Model):  # FieldTracker and others call the method that they saw on import
+    # Libraries such as django-model-utils (FieldTracker) give a model its own refresh_from_db, which calls the method
+    # that they saw on import. That would bypass a patch of the base class, so patch those models too.
+    for model in _with_subclasses(models.Model):
         if _captures(vars(model).get("refresh_from_db"), plain_refresh):
             model.refresh_from_db = _with_snapshot(model.refresh_from_db)
     models.QuerySet.bulk_update = bulk_update

@@ -39,7 +39,9 @@ class Hooks:
                 raise
             except Exception as error:
                 if type(error).__module__.partition(".")[0] not in ("builtins", self._orm.lower()):
-                    raise  # from a signal handler, such as Celery's time limit; the ORM has not changed
+                    # A changed ORM causes built-in errors or its own. Any other error comes from a signal handler, such
+                    # as Celery's time limit, and belongs to the program.
+                    raise
                 self.failure = self.failure or error
 
         return call

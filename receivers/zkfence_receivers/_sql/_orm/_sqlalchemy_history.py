@@ -60,7 +60,8 @@ def began(session: Any) -> float:
 
 def note_begin(session: Any) -> None:
     session._zkfence_began = time.monotonic()
-    session._zkfence_first_query = orm.loading._new_runid()  # SQLAlchemy numbers its queries as they run
+    # SQLAlchemy numbers its queries as they run, so a lower number identifies a query from before this point.
+    session._zkfence_first_query = orm.loading._new_runid()
 
 
 def _hook(target: object, name: str, **options: Any) -> Callable[[Callable[..., None]], Callable[..., None]]:

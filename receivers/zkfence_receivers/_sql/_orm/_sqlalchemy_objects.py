@@ -55,7 +55,11 @@ class LoadedObjects:
         self._pending = [(state, key) for state in map(inspect, session.dirty) for key in changed_attributes(state)]
 
     def expire(self) -> None:
-        """Replace `reconcile` if the hooks are off, so that nothing is known about the loaded objects."""
+        """Expire all loaded objects, so that the block reloads them. Raises TypeError if any has pending changes.
+
+        This replaces `reconcile` if the hooks are off, because nothing is then known about when the objects were
+        loaded.
+        """
         session = self._session
         if session.new or session.dirty or session.deleted:
             raise TypeError(
