@@ -28,7 +28,7 @@ Files: TypeAlias = "tuple[Identity, ...]"  # the database, -wal and -shm files
 DirectoryState: TypeAlias = "tuple[int, int, int]"  # device, inode, ctime in nanoseconds
 _MIN_DELAY: Final = 0.0005  # seconds; exponential backoff while another process holds the lock
 _MAX_DELAY: Final = 0.002  # short, because a heavily used lock is free only briefly
-_WITNESS_WAIT: Final = 0.5  # seconds
+_WITNESS_WAIT: Final = 0.5  # seconds to wait for the write lock to add `_tables.ADD_WITNESS`
 # Timestamp resolution in nanoseconds: a kernel clock tick, or two seconds on the oldest file systems.
 _CLOCK_TICK: Final = 20_000_000
 _COARSE_TICK: Final = 2 * 10**9
@@ -93,7 +93,9 @@ class DatabaseFile:
             self._run_script(connection, _tables.MIGRATION + _tables.ADD_WITNESS, deadline)
             self.has_tables(connection)
             return
-        with suppress(StoreBusy, sqlite3.Error):  # opening needs no write lock, so leave it to the next receiver
+        # A database from an earlier release lacks the witness, which detects dropped tables. Opening it must not depend
+        # on the write lock, so if adding the witness fails, leave that to the next receiver.
+        with suppress(StoreBusy, sqlite3.Error):
             if _tables.WITNESS not in _tables.objects(connection):
                 self._run_script(connection, _tables.ADD_WITNESS, min(deadline, time.monotonic() + _WITNESS_WAIT))
 

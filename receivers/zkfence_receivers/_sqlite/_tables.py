@@ -45,8 +45,9 @@ CREATE TABLE IF NOT EXISTS main.zkfence_resets (
 );
 INSERT OR IGNORE INTO main.zkfence_format (version) VALUES (1);
 """
-# Tools that drop unknown tables leave views alone, and a table's triggers do not return if it is created again. A view
-# without the triggers therefore shows that a table was lost.
+# The *witness* detects that a table was dropped, even if it was created again. It is a view, which migration tools
+# leave alone when they drop unknown tables, and a trigger on each table that does nothing. A trigger is dropped with
+# its table, so the view without both triggers shows that a table was lost.
 ADD_WITNESS: Final = f"""\
 CREATE VIEW IF NOT EXISTS main.{WITNESS} AS SELECT 'detects dropped zkfence tables' AS purpose;
 CREATE TRIGGER IF NOT EXISTS main.zkfence_marks_witness AFTER DELETE ON zkfence_marks WHEN 0 BEGIN SELECT 1; END;
