@@ -203,7 +203,8 @@ class ReadOnlyServer(UnsafeStore, RetryableError):
     """The server is frozen or a replica, as during a switchover. Nothing was changed."""
 
 
-# Metrics, the command line and HTTP responses identify errors by this name. Pickles and Celery use __qualname__.
+# Metrics, the command line and HTTP responses identify an error by __name__. This class is not exported, so it appears
+# there as UnsafeStore. Pickles and Celery use __qualname__, so they still restore the right class.
 ReadOnlyServer.__name__ = UnsafeStore.__name__
 
 

@@ -187,7 +187,8 @@ class WrongNamespace(WrongLock):
         assert mark is not None
         namespace_id, slash, _ = mark.lock.partition("/")
         known = namespace_id and slash and stamp.lock and not _is_etcd_lock(stamp.lock, mark.lock)
-        above = f"{mark.token.epoch + 1_000_000}.0"  # the lost ensemble may have issued more than this store has seen
+        # Add a wide margin, because the lost ensemble may have issued higher epochs than this store has seen.
+        above = f"{mark.token.epoch + 1_000_000}.0"
         self.command = f"zkfence namespace adopt --id {shlex.quote(namespace_id)} --above {above}" if known else ""
         super().__init__(resource, stamp, mark)
 
