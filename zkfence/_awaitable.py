@@ -11,7 +11,11 @@ C = TypeVar("C", contravariant=True)
 
 
 class _WrongStatement(TypeError, AttributeError):
-    """A TypeError, like Python's own. As an AttributeError, it keeps ``hasattr`` false."""
+    """The error for ``with`` on an asyncio object, or ``async with`` on a blocking one.
+
+    It is a TypeError, as Python would raise. It is also an AttributeError, because it is raised by an attribute lookup,
+    and ``hasattr`` must return false instead of failing.
+    """
 
 
 class _Unsupported:

@@ -82,15 +82,18 @@ class _ForkCheck:
 
     def __init__(self) -> None:
         self._parent_serves = False
-        self._deadline: float | None = None  # for the first collection; None if there is nothing to check
+        # The time by which a forked child's metrics must have been collected, or None if there is nothing to check.
+        self._deadline: float | None = None
         os.register_at_fork(before=self._before_fork)
         _fork.after_fork(self._after_fork)
 
     def _before_fork(self) -> None:
-        self._parent_serves = _has_thread("serve_forever")  # prometheus_client.start_http_server()
+        # The thread that prometheus_client.start_http_server() starts has "serve_forever" in its name.
+        self._parent_serves = _has_thread("serve_forever")
 
     def _after_fork(self) -> None:
-        # Without a server in the parent, the child's application may have a route for metrics, so wait for a scrape.
+        # A child does not inherit its parent's server thread, so it can be checked immediately. If the parent has no
+        # such server, the application may serve the metrics on one of its own routes, so allow time for a scrape.
         self._deadline = time.monotonic() + (0.0 if self._parent_serves else _SCRAPE_TIMEOUT)
 
     def on_collect(self) -> None:
