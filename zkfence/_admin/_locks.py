@@ -208,7 +208,9 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
     """Remove the locks that `find_idle` found, unless they have been used since then. Workers can keep running.
 
     A removed lock is recreated on its next use, with higher tokens, which consumes one of the namespace's 2**32 epochs.
-    A timestamp is written to one of the remaining locks, so that a later run can date all locks that were used before.
+    ZooKeeper does not record when a lock was last used, so `find_idle` infers that from the timestamps of other
+    changes. This call writes such a timestamp to one of the remaining locks, so that a later run can date all locks
+    that were used before.
 
     Safe to interrupt and to repeat. Raises `NotConnected` or `NamespaceDamaged`.
     """

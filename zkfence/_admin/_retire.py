@@ -25,7 +25,9 @@ from .._session._session import Session
 from ._repair import audit, name_of
 
 _log: Final = logging.getLogger("zkfence")
-_STALL_AGE: Final = 300  # seconds; by default, ZooKeeper removes an idle temporary lock's counter path within 60
+# Retirement is reported as stalled if the lock that holds the floor back was opened this many seconds ago. By default,
+# ZooKeeper removes an idle temporary lock's counter path within 60 seconds.
+_STALL_AGE: Final = 300
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,12 +153,14 @@ def advice_for(client: KazooClient, namespace: str, lock_name: str, *, is_in_use
 def _tidy_command(client: KazooClient, namespace: str, pattern: str) -> str:
     hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in sorted(client.hosts))
     place = shlex.join(("--zk", hosts + (client.chroot or ""), "--namespace", namespace))
-    pattern = "".join(each if each.isprintable() else "?" for each in pattern)  # an escape would match nothing
+    # The pattern is a glob, in which an escape sequence would not match the character, so use a wildcard instead.
+    pattern = "".join(each if each.isprintable() else "?" for each in pattern)
     return f"zkfence locks tidy --idle 0 {place} -- {shlex.quote(pattern)}"
 
 
 def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Floor) -> None:
-    if found.epochs_left > 1:  # `epoch raise` always leaves one
+    # `zkfence epoch raise` never uses up the last epoch, so a namespace with one left counts as exhausted.
+    if found.epochs_left > 1:
         raise RepairRefused(
             f"namespace {layout.namespace} has {found.epochs_left:,} epochs left, and closing it cannot be undone, so "
             "nothing was changed. Check the namespace. To replace it, see `zkfence docs maintenance`"
@@ -169,9 +173,11 @@ def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Flo
 
 
 def _find_predecessor(stored: Mapping[str, Token], own_ids: Container[str], prefix: str) -> str | None:
-    """Return a warning if the store's floors show that an unclosed namespace uses the same lock names.
+    """Return a warning if the store's floors show that another namespace, which was not closed, uses these lock names.
 
-    After a lost ensemble, only the new marks reject the old stamps, so they must stay until the adoption.
+    That namespace may belong to a lost ensemble whose workers still have stamps. Until `zkfence namespace adopt` has
+    made its id known, its floor cannot be raised, and only the marks of the new namespace reject those stamps. Those
+    marks must therefore stay.
     """
     for other in stored:
         other_id, _, names = other.partition("/")
