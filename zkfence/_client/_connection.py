@@ -154,7 +154,9 @@ class BatchingConnection(StoppableConnection):
         """
         if threading.current_thread() is threading.main_thread() or self._sending.locked():
             return False
-        with self._sending:  # unlike after acquire(), no exception can arrive before the block is entered
+        # Use `with`, because an exception that another thread sets in this one could arrive between acquire() and
+        # `try`, and leave the lock held.
+        with self._sending:
             sock = self._socket
             if not self._is_looping or not self._read_sock.sleeps or sock.is_tls:
                 return False
