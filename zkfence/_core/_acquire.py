@@ -94,7 +94,8 @@ class Acquisition:
 
     def _try_once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
-        # A new ACL needs the full lookup, which loads inherited ACLs.
+        # The session loads the ACL that new nodes inherit together with a read of /epoch, which a guess skips. So do
+        # not guess until an acquisition with this ACL has read its own node.
         cached = session.cache.lock(attempt.lock_path) or (
             yield from find_epoch(attempt, session, self._fresh_id, guess=not self._reads_own)
         )

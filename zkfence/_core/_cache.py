@@ -29,7 +29,7 @@ class Namespace:
     shared: SharedEpoch | None = None
     issued: int = 0  # a lower bound for /epoch, or 0 if the last lock that was looked up did not exist
     next_version: int | None = None  # the version of /epoch after this session's pending transactions
-    has_warned: bool = False  # about the number of epochs left
+    has_warned: bool = False  # whether the session has logged that half of the epochs are used
 
 
 @dataclass(slots=True)

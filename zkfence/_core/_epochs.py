@@ -64,7 +64,9 @@ from ._shared_epoch import may_share, open_shared, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
-_MAX_PENDING: Final = 2**20  # a larger difference between versions means that the cached one is very old
+# The number of this session's pending openings is the difference between the version that it predicts for /epoch and
+# the one that it has read. A difference this large means instead that the prediction is very old.
+_MAX_PENDING: Final = 2**20
 
 
 def cache_entry(namespace: Namespace, lock: str, node: Node) -> CachedLock:
@@ -167,7 +169,9 @@ class _EpochLookup:
         except LOST_RACE as failure:
             namespace.next_version = None
             if isinstance(failure, NodeExists) and lock_node is not None:
-                self._occupied = max(issued, self._occupied) + 1  # the version matched, so this epoch was never issued
+                # The write of /epoch comes first in the transaction and passed its version check, so no client has
+                # opened this epoch. A foreign node occupies its counter path; skip it.
+                self._occupied = max(issued, self._occupied) + 1
             elif isinstance(failure, NoNode):
                 yield from _check_locks(self._layout, epoch_node)
             elif isinstance(failure, BadVersion) and shares:
@@ -178,10 +182,13 @@ class _EpochLookup:
     def _swap(self, namespace: Namespace, issued: int, version: int, lock_node: Node | None) -> Steps[int]:
         """Open the lock in the next epoch and return that, or raise the transaction's failure."""
         attempt = self._attempt
-        # Only a repair or an adoption adds more to the value than to the version, and it changes the namespace node.
+        # The epoch below is computed on the assumption that the value and the version of /epoch rise in step. Only a
+        # repair or an adoption adds more to the value. Both also change the namespace node, so this check fails the
+        # transaction if one of them has happened.
         changes: list[Check | Create | SetData] = [Check(self._layout.namespace, namespace.version)]
         pending = 0 if namespace.next_version is None else version_after(namespace.next_version, -version)
-        if lock_node is None and 0 < pending < _MAX_PENDING:  # queue behind this session's other openings
+        # ZooKeeper applies a session's requests in order, so assume that its pending openings succeed first.
+        if lock_node is None and 0 < pending < _MAX_PENDING:
             issued, version = issued + pending, version_after(version, pending)
         epoch = max(issued, self._occupied) + 1
         if epoch - issued > epochs_left(issued, version):

@@ -37,7 +37,8 @@ def create_with_first_contender(
 ) -> Steps[None]:
     """Create the counter path and the attempt's node in one transaction with ``changes``, which set the epoch.
 
-    This saves a round trip, and the server never removes a container that has had no child.
+    This saves a round trip. It also lets a temporary lock disappear if its client dies, because the server never
+    removes a container node that has had no child.
     Raises the transaction's error if it failed, or `NoNode` if the new node has already been deleted.
     """
     attempt.creating(epoch)

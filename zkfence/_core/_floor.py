@@ -44,10 +44,11 @@ class Floor(NamedTuple):
     counter: Stat | None = None  # that lock's oldest counter path, unless it has been deleted since
 
     def by_id(self, *, close: bool = False) -> dict[str, Token]:
-        """Return the floor for each id of the namespace, in the order to store them, before any mark is deleted.
+        """Return the floor for each id of the namespace. Store them in this order, and before any mark is deleted.
 
-        A former id issued nothing after the adoption, so its floor stops there. Unlike the maximum, which ``close``
-        selects, such a floor can be repaired if the adoption was a mistake.
+        A namespace has former ids if `zkfence namespace adopt` has changed its id. No token above the cutoff was issued
+        under those, so their floors stop just above it, and a repair can still exceed them if the adoption was a
+        mistake. With ``close``, every floor is the highest possible token, which no repair can exceed.
         """
         current = self.identity.id
         epochs = {each: min(self.epoch, self.identity.cutoff + 1) for each in self.identity.former if each != current}
@@ -56,8 +57,10 @@ class Floor(NamedTuple):
 
     @property
     def retirable_ids(self) -> Collection[str]:
-        """The ids whose marks may be deleted. Until the floor has passed the adoption, the marks of former ids are all
-        that rejects the stamps of a lost ensemble.
+        """The ids whose marks may be deleted.
+
+        The stamps of a lost ensemble can have any epoch up to the cutoff of the adoption. Until the floor is above that
+        cutoff, only the marks of the former ids reject those stamps, so only the current id's marks may go.
         """
         return self.by_id().keys() if self.epoch > self.identity.cutoff else (self.identity.id,)
 

@@ -76,7 +76,9 @@ def list_locks(paths: Sequence[str]) -> Steps[list[Any]]:
 def is_orphaned(czxid: int, lock: object) -> bool:
     """Return whether the node with this creation id has outlived its lock, given a later `Get` of the lock.
 
-    A leader that lists no children for a temporary lock (see `list_locks`) deletes it, and leaves them in place.
+    A restarted server can hide the children of a lock (see `list_locks`). If that server is the leader and the lock is
+    temporary, it deletes the lock's node as an empty container, but the hidden nodes remain. Another client can then
+    recreate the lock and be granted it.
     """
     return isinstance(lock, NoNode) or (isinstance(lock, Node) and lock.stat.czxid > czxid)
 

@@ -80,7 +80,9 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
         if node.data or not isinstance(locks, NoNode):
             raise NamespaceDamaged(layout.epoch, "the namespace exists, but its epoch node is missing")
         head = SetData(layout.namespace, identity, node.stat.version)  # an empty node created by an administrator
-    # An adoption changes the node's version, or a delayed write for the lost namespace could lower /epoch.
+    # Only an adoption passes `issued`. Increments of /epoch check the versions of /epoch and of the namespace node, and
+    # both restart at 0 in a rebuilt namespace. Write the node once more, so that a delayed increment for the lost
+    # namespace fails that check instead of lowering /epoch.
     heads = (head, SetData(layout.namespace, identity)) if issued else (head,)
     try:
         yield from send_one(Multi((*heads, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))

@@ -212,7 +212,9 @@ class Queue:
         unwrap(snapshot)
         if own:
             self._check_own(own[0], connection)
-        elif not cached.is_sealed(self._session):  # the listed name may now belong to another client's node
+        elif not cached.is_sealed(self._session):
+            # The own node was not read, because a name identifies it while the seal is unbroken. The seal has broken
+            # meanwhile, so the namespace may have been recreated, with another client's node of that name.
             return (yield from self._read_snapshot())
         return snapshot  # type: ignore[no-any-return]
 

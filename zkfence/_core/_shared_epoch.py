@@ -49,7 +49,11 @@ def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
 
 
 def share_epoch(layout: Layout, lock: str, namespace: Namespace, lock_node: Node | None = None) -> Steps[None]:
-    """Make one attempt to set ``namespace.shared``, unless another client has opened ``lock`` since ``lock_node``."""
+    """Try once to issue a shared epoch, after losing the compare-and-set of ``/epoch`` for ``lock``.
+
+    The epoch is stored in ``namespace.shared``. ``lock_node`` is the lock's node as it was read before that race. If
+    another client has opened the lock since, the caller can simply join it, so no epoch is issued.
+    """
     locks, node, current = yield from read(Exists(layout.locks), Get(layout.epoch), Get(lock))
     is_opened = isinstance(current, Node) and (lock_node is None or current.data != lock_node.data)
     if isinstance(node, Node) and namespace.shared is None and not is_opened:
@@ -91,7 +95,11 @@ def open_shared(
 
 
 def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_node: Node | None) -> Steps[int | None]:
-    """Create the marker, under a new placeholder unless the lock's node exists, and then select the epoch."""
+    """Reserve the lock's node, and return the shared epoch in which to open it, or ``None`` on failure.
+
+    The reservation is the *marker*, a unique ephemeral child of the lock's node. If that node does not exist, it is
+    created as a *placeholder*, which has no counter path yet.
+    """
     layout, lock, shared = attempt.layout, attempt.lock_path, namespace.shared
     if shared is None or not may_share(attempt):
         return None
@@ -109,13 +117,16 @@ def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_
         return None
     if not isinstance(created, ConnectionLost | NoNode | NodeExists):
         unwrap(created)
-    # A recreated lock can have the same version, and an open counter path.
+    # The opening checks only the version of the lock's node. A lock that was deleted and recreated since the read can
+    # have the same version and an open counter path, so compare the creation ids.
     is_same = lock_node is None or (isinstance(again[0], Node) and again[0].stat.czxid == lock_node.stat.czxid)
     if created is None and isinstance(node, Node) and is_same:
         issued = load_epoch(layout.epoch, node.data)
         former = 0 if lock_node is None else load_lock_epoch(lock, lock_node.data)
         if shared.deletions is None or deletions(locks) != shared.deletions or not former < shared.epoch <= issued:
-            # This name's earlier epochs were all opened before the marker existed, so none is above `issued`.
+            # The shared epoch may not be above this name's earlier epochs, for example because a lock was deleted since
+            # it was issued, so issue a new one. The earlier epochs were all opened before the marker existed, and
+            # `issued` was read after that, so none of them is above it.
             is_contended = issued > shared.epoch  # without contention, the plain compare-and-set is faster
             shared = yield from _issue(layout, namespace, locks, node)
             namespace.shared = shared if is_contended else None

@@ -55,7 +55,10 @@ class ZxidTimes:
 
 
 def has_timestamp(lock: LockNodes) -> bool:
-    """Return whether the lock's own nodes bound the time of its last use. A newer timestamp would be a worse bound."""
+    """Return whether one of the lock's nodes was written at or after its last use, so that its time bounds that use.
+
+    Do not call `record_timestamp` on such a lock: it would overwrite that time with a later one, a worse bound.
+    """
     return any(stat.mzxid >= lock.last_used for stat in lock.stats)
 
 
