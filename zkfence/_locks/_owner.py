@@ -24,9 +24,10 @@ SHARED_THREAD: Final = (
 
 _References: TypeAlias = tuple[ref[object], ...]
 
-# The references are weak, because a release may run in another context, which cannot change this one. Each acquisition
-# removes the dead ones among the recent holds. A context may hold thousands of locks, so the older ones are only
-# checked when the recent ones overflow.
+# The holds that this context has acquired, as (recent, older). The references are weak, because a release may run in
+# another context, which cannot change this variable. Each acquisition removes the dead references among the recent
+# holds. A context may hold thousands of locks, so the older ones are checked only once there are `_MAX_RECENT` recent
+# ones.
 _holds: Final[ContextVar[tuple[_References, _References]]] = ContextVar("zkfence_holds", default=((), ()))
 _MAX_RECENT: Final = 32
 
@@ -40,10 +41,15 @@ def record_hold(hold: object) -> None:
 
 
 def is_own(hold: object, owner: object) -> bool:
-    """Return whether the caller acquired ``hold``, given that its current thread, task or greenlet ``owner`` did."""
+    """Return whether the calling request or task acquired ``hold``.
+
+    ``owner`` is the caller's thread, task or greenlet, and is already known to be the one in which it was acquired.
+    """
     if not isinstance(owner, threading.Thread):  # tasks and greenlets are not shared between requests
         return True
-    if owner is threading.main_thread() and not _is_loop_running():  # for example, after asyncio.run() has acquired it
+    # Without a running event loop, the main thread counts as one holder. It may have acquired the lock in another
+    # context, for example inside an asyncio.run() that has since returned.
+    if owner is threading.main_thread() and not _is_loop_running():
         return True
     return any(ref(hold) in holds for holds in _holds.get())
 
