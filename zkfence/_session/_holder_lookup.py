@@ -99,6 +99,8 @@ class HolderLookup:
             return session.explain(NoAnswer(self._lock_name, timeout))
         if holder is None or holder.holder != guid:
             return LockTimeout(self._lock_name, timeout, holder)
-        error = LockTimeout(self._lock_name, timeout)  # the caller was first in the queue, and waited for the lease
+        # The lookup found the caller itself at the head of the queue. The lock was therefore free, and the caller was
+        # waiting for ZooKeeper to confirm its session, which every grant requires.
+        error = LockTimeout(self._lock_name, timeout)
         error.args = (_UNCONFIRMED.format(self._lock_name, timeout),)
         return error
