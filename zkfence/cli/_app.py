@@ -53,7 +53,10 @@ def _load_command(name: str) -> Any:
 
 
 def _convert(parameter: Any, convert_with_typer: Callable[..., Any], ctx: Any, value: Any) -> Any:
-    """Convert the simplest values without typer, which would spend 0.15 s importing pydantic, even for ``None``."""
+    """Convert the simplest argument values directly, and pass the others to typer.
+
+    typer's own conversion imports pydantic, even for ``None``, which adds 0.15 s to the start of a command.
+    """
     with suppress(Exception):  # typer reports invalid values, and converts all values if its internals differ
         declared = parameter.type_descriptor
         if parameter.name == "help" and value is None:

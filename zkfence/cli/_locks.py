@@ -145,7 +145,8 @@ def break_(
 
     Exit status: 0 on success; 1 on failure; 2 for invalid arguments.
     """
-    argument = shlex.quote(lock) if lock.isprintable() else "LOCK"  # an escaped name would select another lock
+    # The hint is a command to paste. Output escapes unprintable characters, and that would name another lock.
+    argument = shlex.quote(lock) if lock.isprintable() else "LOCK"
     expect = require_expected(expect, f"`zkfence locks show {argument}` prints the holder's token")
     output = Output(as_json)
     with zookeeper(config) as client:

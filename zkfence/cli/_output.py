@@ -27,7 +27,8 @@ class Output:
 
     def print_json(self, fields: dict[str, Any]) -> None:
         if self._as_json:
-            text = json.dumps(fields, indent=2, ensure_ascii=False)  # escapes only the control characters below space
+            # This escapes only the control characters below space, so the next line escapes the other unprintable ones.
+            text = json.dumps(fields, indent=2, ensure_ascii=False)
             typer.echo(re.sub("[^\n -~]", lambda m: m[0] if m[0].isprintable() else json.dumps(m[0])[1:-1], text))
 
 

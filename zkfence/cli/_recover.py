@@ -58,7 +58,11 @@ def recover(store: StoreAdapter, config: Config, yes: Yes = False, as_json: Json
 
 
 def _adopt(receiver: FileReceiver, client: Client, namespace_id: str | None, resource: str, mark: Mark) -> None:
-    """Adopt under a new token: the lost attribute had the last op, so the old token's stamps could be replayed."""
+    """Acquire the resource's lock, and adopt its file under the new token.
+
+    The mark's own token cannot be reused: the lost attribute recorded that token's last op, without which a request
+    that was already applied could be applied again.
+    """
     owner, _, lock = mark.lock.partition("/")
     if owner != namespace_id:  # check first, because acquiring a lock would create a namespace in a wrong ensemble
         raise ReceiverError(

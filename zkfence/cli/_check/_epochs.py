@@ -14,8 +14,11 @@ from ..._session._session import Session
 from ._finding import Finding, Status
 
 _WARN_DAYS: Final = 180
-_WARN_SHARE: Final = 0.9  # regardless of the estimate, which can miss load that comes in bursts
-_SAMPLE_SHARE: Final = 0.01  # below this, the end is too distant to slow a probe down, or to extrapolate a burst
+# Warn at this share of used epochs whatever the estimated time left, which can miss load that comes in bursts.
+_WARN_SHARE: Final = 0.9
+# Measure the current rate only from this share of used epochs on. The measurement delays the check by a second, and
+# below this share the end is so distant that extrapolating a short burst would be misleading.
+_SAMPLE_SHARE: Final = 0.01
 _MIN_AGE: Final = 3600  # seconds; the average of a younger namespace reflects only its deployment
 _ADVICE: Final = (
     'Follow "Replacing a namespace" in `zkfence docs maintenance`. Give per-entity locks a separate namespace'
@@ -50,5 +53,8 @@ def check_epochs(session: Session, layout: Layout, issued: int, seconds: float) 
 
 
 def _openings(epoch: Stat) -> int:
-    """Count the writes of ``/epoch``, whose version is a Java int. Its data is no measure, because repairs raise it."""
+    """Return how often ``/epoch`` was written, which is its version as an unsigned number.
+
+    Its value would overstate the load, because a repair can raise that by any amount in one write.
+    """
     return epoch.version % 2**32

@@ -80,7 +80,8 @@ def check_as_worker(
                     yield _check_names(locks.numChildren)
                 yield check_access(session, layout, left() / 2, all_acls=all_acls)
             yield _compare_clocks(client, parent, left)
-            if situation is not None:  # last, so that its sample cannot make another check time out
+            # This check can spend a second on measuring a rate. Run it late, so that the others do not time out.
+            if situation is not None:
                 yield check_epochs(session, layout, situation.issued, left())
             yield _check_versions(client)
     except AccessDenied as error:
@@ -179,8 +180,9 @@ def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[st
     """Check that a worker could create a lock, and return the deepest existing node on the namespace's path.
 
     Raises `AccessDenied` or `MissingChroot` otherwise. Nothing is changed: ZooKeeper checks the permissions of each
-    operation in turn, and aborts the transaction at a version that does not match. ``/epoch`` can have any version, so
-    the last operation checks that of the new node.
+    operation in turn, and aborts the transaction at a version that does not match. The write with `_NO_VERSION` usually
+    does that, but ``/epoch`` can reach any version. The last operation therefore requires that version of the new node,
+    which cannot have it.
     """
     name = f"zkfence-check-{uuid.uuid4().hex}"
     if exists:

@@ -68,7 +68,8 @@ def reap() -> Iterator[tuple[int, int]]:
 
 def descendants(exclude: Set[int] = frozenset()) -> set[int]:
     """Return the pids of all descendants, including zombies, except the subtrees of ``exclude``. Needs ``/proc``."""
-    try:  # reading all of /proc is slow, and usually finds nothing
+    try:
+        # Reading all of /proc is slow and usually finds nothing, so first ask whether there is any child.
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     except (ChildProcessError, AttributeError):  # there are no children, or this is macOS, which has no /proc either
         return set()

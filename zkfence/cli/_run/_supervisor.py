@@ -210,7 +210,8 @@ class Supervisor:
                 "its background processes or stop them",
                 ", ".join(names),
             )
-        if _time_left(held) <= 0:  # also if all have exited, which they may have done because the store rejected them
+        # Report a lost lock even if no process is left: they may have exited because the store rejected their writes.
+        if _time_left(held) <= 0:
             return None
         return 128 + signal.SIGTERM if names and is_interrupted() else status
 

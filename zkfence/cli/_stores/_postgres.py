@@ -111,8 +111,11 @@ class PostgresStore(StoreAdapter):
 
 
 def _report_renamed(connection: psycopg.Connection, schema: str, found: StoreReport) -> None:
-    """Report schemas that once had this name. Their replacement is a restored backup, or an empty store that an earlier
-    release's ``migrate()`` created. Once workers have used it, the two look alike.
+    """Report any schema that had this name before it was renamed, and so may hold the real marks.
+
+    The schema that has the name now is either a restored backup, or an empty store that an earlier release's
+    ``migrate()`` created, which accepts stale holders. If only the renamed one was used, that is a problem. Otherwise
+    it is a warning, because the two cases look alike once workers have used the new schema.
     """
     from psycopg.errors import InsufficientPrivilege, UndefinedTable
 

@@ -97,7 +97,8 @@ class RedisStore(StoreAdapter):
         client, start = receiver._client, f"{receiver.prefix}:{{"
         with suppress(RedisError):
             if isinstance(client, Redis):  # not a cluster
-                # Workers may run INFO but usually not SCAN. The test claim's mark accounts for one key.
+                # Count the keys with INFO first, because workers may run that but usually not SCAN. If there is only
+                # one key, it is the mark of the test claim, and no scan is needed.
                 database = f"db{client.get_connection_kwargs().get('db', 0)}"
                 if (count := client.info("keyspace").get(database, {}).get("keys", math.inf)) > _MAX_SCANNED_KEYS:
                     return False
