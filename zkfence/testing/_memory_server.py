@@ -213,7 +213,8 @@ class MemoryConnection(asyncio.Protocol):
         self._session.last_seen = asyncio.get_running_loop().time()
         xid, kind = message.unpack(_REQUEST)
         if self._is_muted:
-            if kind == _CLOSE or is_deletion(kind, message):  # the caller would wait for its session timeout
+            # The client waits for the response to a close or a release, and would block for its session timeout.
+            if kind == _CLOSE or is_deletion(kind, message):
                 self.close()
             return
         try:
