@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -76,10 +77,14 @@ class S3Receiver(BucketReceiver):
         check_client(client)
         super().__init__(prefix=prefix, timeout=timeout, retention=retention, durability=durability)
         self._client = client
+        self._pid = os.getpid()
         self._bucket = check_bucket(bucket)
         self._put_options = check_put_options(put_options)
 
     def _objects(self, backoff: Backoff) -> BotoObjects:
+        if self._pid != os.getpid():  # processes that share a connection receive each other's responses
+            self._client.close()  # only drops this process's idle connections; the client opens new ones
+            self._pid = os.getpid()
         return BotoObjects(self._client, self._bucket, self._put_options, backoff)
 
     def _check_configuration(self, objects: Objects, resource: str) -> str:

@@ -1,0 +1,37 @@
+"""A forked child does not send requests on its parent's connections."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.tools.waiting import TIMEOUT
+
+pytestmark = pytest.mark.slow  # needs SeaweedFS, because moto closes every connection
+
+PROGRAM = """
+import os, sys, uuid
+import boto3
+from zkfence_receivers import S3Receiver, Stamp
+
+def count_connections(event, arguments):
+    if event == "socket.connect":
+        connected.add(os.getpid())
+
+connected = set()
+sys.addaudithook(count_connections)
+keys = {"aws_access_key_id": "local", "aws_secret_access_key": "local", "region_name": "us-east-1"}
+store = S3Receiver(boto3.client("s3", endpoint_url=sys.argv[1], **keys), sys.argv[2], prefix=uuid.uuid4().hex)
+store.claim("r", Stamp(1, op=1)).write(b"parent")
+if not os.fork():
+    store.claim("r", Stamp(2, op=1)).write(b"child")
+    os._exit(os.getpid() not in connected)
+assert os.wait()[1] == 0, "the child used its parent's connection"
+assert store.claim("r", Stamp(3, op=1)).read() == b"child"
+"""
+
+
+def test_child_opens_its_own_connections(zkfence_s3):
+    command = [sys.executable, "-W", "ignore", "-c", PROGRAM, zkfence_s3.url, zkfence_s3.bucket]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * TIMEOUT)
+    assert done.returncode == 0, done.stderr
