@@ -13,7 +13,7 @@ from ._durability import DurabilityOptions
 from ._errors import explain
 from ._keys import Keys, floors_key
 from ._library import FLOORS_SINCE, RAISE_FLOOR, RETIRE, read_revision
-from ._protocol import Exchange, Query, replication_error, wait_command
+from ._protocol import Exchange, Query, replication_error, wait_commands
 from ._server import ServerState
 from ._wire import Steps, pack, read_result
 
@@ -102,13 +102,13 @@ class RaiseFloor(_Step):
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Token]:
         yield from server.check("", force=True)  # also replaces an older library, if permitted
         yield from self._check_library()
-        wait = wait_command(self._options, server.use_waitaof) if self._options.replicas else b""
-        response, *confirmations = yield from self._round_trip(self._call + wait, 2 if wait else 1)
+        waits = wait_commands(self._options, server.use_waitaof) if self._options.replicas else []
+        response, *confirmations = yield from self._round_trip(b"".join([self._call, *waits]), 1 + len(waits))
         if isinstance(response, Exception):
             raise response
         if not isinstance(response, bytes):
             read_result("", response)  # raises MarkCorrupt
-        if wait and (missing := replication_error(self._options, confirmations[0])):
+        if waits and (missing := replication_error(self._options, confirmations[-1])):
             raise ReceiverError("", f"no mark was retired, because the floor is not durable: {missing}")
         assert isinstance(response, bytes)
         return Token.parse(response.decode())

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from tests.tools.tiers import slow
-from tests.tools.waiting import eventually
+from tests.tools.waiting import TIMEOUT, eventually, time_limit
 from zkfence_receivers import Mode, OutcomeUnknown, ReceiverError, RedisReceiver, StoreFailed, Token, UnsafeStore
 from zkfence_receivers._redis._library import LIBRARY, REVISION
 from zkfence_receivers.conformance import stamp
@@ -159,6 +159,22 @@ def test_library_works_on_valkey() -> None:
         assert store.check() == "verified"
         assert round_trips(store)
         assert calls(client, "fcall") > 0
+
+
+@pytest.mark.slow
+def test_replicas_confirm_writes_without_waiting_for_their_periodic_report() -> None:
+    """A replica reports its progress unasked once a second, so 40 writes that each waited for that would take 40."""
+    with (
+        LocalRedis(executable=valkey(), config={"repl-diskless-sync-delay": 0}) as master,
+        LocalRedis(executable=valkey()) as other,
+        master.client() as client,
+        other.client() as replica,
+    ):
+        replica.replicaof(master.host, master.port)
+        handle = RedisReceiver(client, replicas=1, replicas_timeout=TIMEOUT).claim("r", stamp(7))
+        with time_limit(20):
+            for _ in range(40):
+                handle.write(b"data")
 
 
 @pytest.mark.parametrize("executable", ["redis", *slow("valkey")])

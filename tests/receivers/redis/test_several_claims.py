@@ -368,6 +368,15 @@ def test_change_waits_for_replicas(transfer):
         assert copy.mget(MARKS) == client.mget(MARKS)
 
 
+def test_unreplicated_duplicate_is_not_reported_as_applied(client):
+    [a] = claim(RedisReceiver(client), "a")
+    a._receiver._options.replicas, a._receiver._options.replicas_timeout = 1, 0.01  # as if the only replica were lost
+    with pytest.raises(OutcomeUnknown) as unconfirmed:
+        a.run_script("return string.rep('too large to store', 50)")
+    with pytest.raises(OutcomeUnknown, match="0 of 1 replicas"):
+        a.run_script("return string.rep('too large to store', 50)", retry=unconfirmed.value)
+
+
 def test_asyncio_transfers(proxy, client):
     async def main():
         retry = redis.asyncio.retry.Retry(NoBackoff(), 0)
