@@ -43,7 +43,7 @@ maximum_signature_line_length = 80
 # A page that is missing here fails the build.
 NAVIGATION = {
     "Getting started": ["tutorial", "service"],
-    "Locks": ["locks", "per-entity", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
+    "Locks": ["locks", "recipes", "per-entity", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
     "Stores": [
         "receivers",
         "guarantees",
