@@ -85,7 +85,7 @@ def test_client_works(
     assert done.returncode == 0, done.stderr
 
 
-def test_client_stops_sending_put_once_the_gateways_are_upgraded(sources: dict[str, Path], tmp_path: Path) -> None:
+def test_client_follows_upgrade_and_rollback_of_gateways(sources: dict[str, Path], tmp_path: Path) -> None:
     def methods_of_a_large_write() -> list[str]:
         before = len(nginx.attempts())
         report.write(bytes(900_000))
@@ -106,3 +106,9 @@ def test_client_stops_sending_put_once_the_gateways_are_upgraded(sources: dict[s
         installed.symlink_to(sources["new"])
         gateway.restart()
         assert methods_of_a_large_write() == ["POST"]
+        installed.unlink()
+        installed.symlink_to(sources["old"])
+        gateway.restart()
+        report.read()
+        report.write(bytes(900_000))  # its POST is rejected, or nginx responds with 502
+        assert methods_of_a_large_write() == ["PUT"]

@@ -33,7 +33,8 @@ def not_gateway(resource: str, response: BaseHTTPResponse) -> StoreFailed | NoRe
     """Return the error for a response that came from a proxy or another service instead of the gateway."""
     what = f"{response.status} {response.reason}, which is not a gateway's response"
     if 400 <= response.status < 500 and response.status != 408:
-        return StoreFailed(resource, f"{resource!r}: {what}. Check the URL and any proxy. Nothing was changed")
+        check = "the proxy's size limit (client_max_body_size)" if response.status == 413 else "the URL and any proxy"
+        return StoreFailed(resource, f"{resource!r}: {what}. Check {check}. Nothing was changed")
     return NoResponse(what, retryable=response.status in (502, 504))
 
 

@@ -39,6 +39,7 @@ from ._wire import (
 
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE})
 _SMALL_BODY: Final = 8192  # bytes that a proxy forwards in one piece, together with the headers
+_PROBE_TIMEOUT: Final = 1.0  # seconds
 _PROBES: Final = 8  # enough to reach each gateway behind one address, if a proxy takes them in turn
 
 
@@ -122,6 +123,7 @@ class HttpReceiver(Receiver):
             try:
                 return self._attempt(request)
             except NoResponse as error:
+                self._all_upgraded = False  # after a rollback, a proxy reports an old gateway's rejection as 502
                 if lost is not None or not (error.retryable and numbered):
                     raise request_failed(request, error) from error
                 lost = error
@@ -178,12 +180,25 @@ class HttpReceiver(Receiver):
         for deletes, which changes nothing: old gateways respond with 404, and new ones with 405.
         """
         if not self._all_upgraded:
-            probes = (self._send("GET", METHODS[Action.DELETE][1], RESOURCE, {}) for _ in range(_PROBES))
-            self._all_upgraded = not any(_is_rejection(response, 404) for response in probes)
+            self._all_upgraded = not any(self._reaches_old_gateway() for _ in range(_PROBES))
         return self._all_upgraded
 
+    def _reaches_old_gateway(self) -> bool:
+        """Send one probe. It has a short timeout, because every probe that meets a stalled gateway delays the write."""
+        timeout = urllib3.Timeout(connect=self._timeout.connect_timeout, read=_PROBE_TIMEOUT)
+        try:
+            return _is_rejection(self._send("GET", METHODS[Action.DELETE][1], RESOURCE, {}, timeout=timeout), 404)
+        except NoResponse:
+            return False
+
     def _send(
-        self, method: str, path: str, resource: str, headers: dict[str, str], body: bytes | None = None
+        self,
+        method: str,
+        path: str,
+        resource: str,
+        headers: dict[str, str],
+        body: bytes | None = None,
+        timeout: urllib3.Timeout | None = None,
     ) -> urllib3.BaseHTTPResponse:
         if self._pid != os.getpid():
             self._connect()  # a forked child must not share its parent's sockets
@@ -196,7 +211,7 @@ class HttpReceiver(Receiver):
                 target,
                 body=body,
                 headers=headers,
-                timeout=self._timeout,
+                timeout=timeout or self._timeout,
                 retries=False,  # also disables redirects
             )
         except HTTPError as error:
