@@ -14,7 +14,7 @@ import pytest
 import zkfence
 from tests.receivers.files.tools.file_systems import SKIP
 from tests.tools.pages import ROOT
-from zkfence_receivers import FileReceiver, UnsafeStore, open_receiver
+from zkfence_receivers import FileReceiver, ReceiverError, UnsafeStore, open_receiver
 
 from .tools.procedures import Operator, commands
 from .tools.reports import VALUE, Reports
@@ -135,6 +135,8 @@ def test_files_move_with_two_passes(reports, run, files, tmp_path):
 
     with pytest.raises(UnsafeStore):
         FileReceiver(files)
+    with pytest.raises(ReceiverError):  # a bare path to a file means SQLite
+        open_receiver(files)
     reports.audit(f"{tmp_path}/mnt/new/reports", reports.acknowledged)
 
 
@@ -147,9 +149,9 @@ def test_objects_are_restored_from_repeated_backup_and_moved(reports, run, bucke
     )
     reports.write(original)
     reports.fill_history(original)
-    for _night in range(2):
+    for nightly in (back_up, back_up.replace("rclone copy", "rclone sync")):
         reports.write(original)
-        run(back_up)
+        run(nightly)
         run(verify)
     backed_up = reports.acknowledged
     reports.write(original.replace("retention=0", "retention=1h"))

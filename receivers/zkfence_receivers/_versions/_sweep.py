@@ -30,7 +30,7 @@ def version_removed(resource: str, path: str) -> StoreFailed:
     return StoreFailed(
         resource,
         f"{resource!r}: the version at {path} was removed or modified. Open the resource again; if readers need more "
-        "time, increase the writers' retention",
+        "time, increase the writers' retention. If this persists after a restore, the copy is incomplete",
     )
 
 
