@@ -109,7 +109,7 @@ class Findings:
         ]
         self.problems = list(unsafe_settings)
         self.unknown = [name for name in _REQUIRED if name not in settings]
-        if info.get("redis_mode") == "sentinel":
+        if mode(info) == "sentinel":
             self.problems = ["it is a Sentinel: use Sentinel(…).master_for(…), or ?sentinel=NAME in the store URL"]
         elif "role" not in info:
             self.unknown.append("role")
@@ -130,6 +130,11 @@ def _is_creating_aof(info: Info) -> bool:
     # INFO does not reveal this state if appendonly was turned off and on again.
     rewriting = "1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled"))
     return rewriting and info.get("aof_base_size") == "0"
+
+
+def mode(info: Info) -> str:
+    """Return ``standalone``, ``cluster`` or ``sentinel``. Valkey reports it under another name."""
+    return info.get("redis_mode") or info.get("server_mode", "?")
 
 
 def version(info: Info) -> tuple[int, ...]:

@@ -108,12 +108,14 @@ class RedisStore(StoreAdapter):
 
 
 def _format_survey(survey: ServerReport) -> str:
+    from zkfence_receivers._redis._durability import mode
+
     info = survey.info
     version = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version", "?")
     library = {None: "unavailable (scripts are used)", 0: "loaded on first use"}.get(
         survey.library, f"revision {survey.library}"
     )
-    return f"version {version}, {info.get('redis_mode', '?')}, {info.get('role', '?')}, functions: {library}"
+    return f"version {version}, {mode(info)}, {info.get('role', '?')}, functions: {library}"
 
 
 @contextmanager
