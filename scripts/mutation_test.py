@@ -45,6 +45,13 @@ _SWAPS: Final[dict[type[ast.AST], type[ast.cmpop]]] = {
 }
 _FAILED: Final = re.compile(r"^(?:FAILED|ERROR) (.*?)(?: - .*)?$", re.MULTILINE)
 _TEST_TIMEOUT: Final = 90  # seconds; a test that hangs has detected the mutant
+# These tests compare or patch source text, so they fail for any edit of a line, even one that changes no behaviour.
+_READ_SOURCE: Final = (
+    "tests/test_twins.py",
+    "tests/core/test_simulation.py::test_mutant_is_applied_and_reverted",
+    "tests/core/test_small_worlds.py::test_exhaustive_search_finds_and_replays_minimal_run_for_mutant",
+    "tests/core/test_small_worlds.py::test_checker_detects_store_that_ignores_lost_claim",
+)
 
 # Installed in the copy. Child processes inherit the name of the current test from the environment.
 _PROBE: Final = """
@@ -135,6 +142,7 @@ def copy_tree(target: Path) -> Path:
 def run_pytest(tree: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "PYTHONPATH": f"{tree}:{tree}/receivers"}
     command = [sys.executable, "-m", "pytest", "--tier=first", f"--timeout={_TEST_TIMEOUT}", "-q", *arguments]
+    command += [f"--deselect={test}" for test in _READ_SOURCE]
     return subprocess.run(command, cwd=tree, env=environment, capture_output=True, text=True, check=False)
 
 
