@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from kazoo.protocol.states import ZnodeStat
 
+from zkfence import EpochExhausted
 from zkfence._core._attempt import Attempt
 from zkfence._core._cache import Namespace
 from zkfence._core._epochs import find_epoch
@@ -54,6 +55,14 @@ def test_epoch_rollover_is_skipped_if_own_node_was_deleted(attempt: Attempt, own
         steps.send(Replies(0.0, (EPOCH, LOCK, own)))
     assert ended.value.value.epoch == 1
     assert attempt.path == ""
+
+
+def test_no_epoch_is_issued_once_the_version_of_the_epoch_node_matches_any() -> None:
+    """ZooKeeper skips the comparison for version -1, so two clients could both issue the next epoch."""
+    steps = find_epoch(Attempt(Layout("/z"), "a", "guid", b""), SESSION, lambda: "id")
+    next(steps)
+    with pytest.raises(EpochExhausted):
+        steps.send(Replies(0.0, (Node(b"5", stat(1)._replace(version=-1)), NoNode())))
 
 
 def test_recreated_namespace_gets_new_id() -> None:

@@ -16,7 +16,7 @@ from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, FencedReadLock, Token
 from zkfence._admin._locks import find_idle, overview, tidy
 from zkfence._admin._repair import repair
-from zkfence._core._operations import Backoff, Children, Create, Listing, NoNode
+from zkfence._core._operations import Backoff, Children, Create, Get, Listing, NoNode
 from zkfence._session._driver import Driver
 from zkfence.testing import LocalEnsemble
 from zkfence_receivers import MemoryReceiver
@@ -86,6 +86,40 @@ def test_acquisition_backs_off_if_server_contradicts_leader(lock, faults, monkey
     delays = [effect.attempt for effect in faults.effects if isinstance(effect, Backoff)]
     assert delays == sorted(set(delays))
     assert len(delays) >= 4
+
+
+ORPHANED = pytest.mark.parametrize(
+    "orphaned",
+    [lambda node: NoNode(), lambda node: node._replace(stat=node.stat._replace(czxid=2**62))],
+    ids=["deleted", "recreated"],
+)
+
+
+@ORPHANED
+def test_node_is_replaced_if_it_has_outlived_its_lock(zk, other_zk, zkfence_namespace, monkeypatch, orphaned):
+    lock = FencedReadLock(zk, "a", namespace=zkfence_namespace, temporary=True)
+    pending = [Get(f"{zkfence_namespace}/locks/a")]
+    # Another reader keeps the server from removing the temporary lock.
+    with FencedReadLock(other_zk, "a", namespace=zkfence_namespace, temporary=True):
+        with lock as first:
+            pass
+        alter_results(
+            monkeypatch, lambda read, result: orphaned(result) if read in pending and pending.pop() else result
+        )
+        with lock as second:
+            assert (second.token, len(lock.contenders())) == (first.token + 2, 2)
+
+
+@ORPHANED
+def test_holder_is_notified_if_its_node_outlives_its_lock(zk, other_zk, zkfence_namespace, monkeypatch, orphaned):
+    path = f"{zkfence_namespace}/locks/a"
+    FencedLock(other_zk, "a", namespace=zkfence_namespace).acquire().release()
+    grant = FencedLock(zk, "a", namespace=zkfence_namespace, temporary=True).acquire(timeout=TIMEOUT)
+    eventually(lambda: path in watched_by(zk), "the lock's node is watched")
+    alter_results(monkeypatch, lambda read, result: orphaned(result) if read == Get(path, watch=True) else result)
+    other_zk.set(path, other_zk.get(path)[0])  # triggers the watch
+    assert grant.lost.wait(TIMEOUT)
+    grant.release()
 
 
 # --- on affected servers ---

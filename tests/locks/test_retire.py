@@ -209,6 +209,20 @@ def test_interim_marks_are_retired_only_after_floor_has_passed_adoption(shop, re
     shop.finish("order-1")
 
 
+def test_interim_marks_are_kept_while_floor_equals_the_adopted_epoch(shop):
+    """The floor is the first token of that epoch, so only the interim mark rejects the lost ensemble's stamp."""
+    shop.finish("order-0")
+    with shop.lock("order-1") as grant:
+        lost = grant.delegate()
+    shop.zk.delete(shop.namespace, recursive=True)
+    shop.finish("order-1")
+    with shop.lock("order-busy") as busy:
+        assert busy.token.epoch == lost.token.epoch
+        assert adopt(shop, lost).remaining
+        assert shop.retire().floor == Token.of(lost.token.epoch, 0)
+        assert_rejected(shop, lost)
+
+
 def test_command_in_error_covers_grants_that_never_claimed(shop, zkfence_ensemble):
     shop.finish("order-0")
     with shop.lock("order-1") as grant:

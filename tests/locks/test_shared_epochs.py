@@ -5,8 +5,12 @@ from kazoo.security import make_acl
 
 from tests.tools.shared_epoch import lose_race_for_epoch
 from tests.tools.waiting import eventually
-from zkfence import FencedLock, FencedSemaphore
-from zkfence._core._operations import WaitConnected
+from zkfence import FencedLock, FencedSemaphore, NamespaceDamaged, Token
+from zkfence._admin._repair import repair
+from zkfence._core._layout import Layout
+from zkfence._core._operations import Batch, Delete, Multi, SetData, WaitConnected
+from zkfence._core._repair import raise_cutoff
+from zkfence._locks._lock import run_steps
 from zkfence._session._session import Session
 
 from .conftest import break_connection
@@ -93,3 +97,47 @@ def test_shared_epoch_is_discarded_after_restore(zk, other_zk, zkfence_namespace
     first = token(zk, "a")
     zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
     assert token(other_zk, "a") > first
+
+
+def before_transaction(faults, matches, action):
+    """Call ``action`` once, just before the client sends a transaction with an operation that ``matches``."""
+
+    def before(effect):
+        first = effect.operations[0] if isinstance(effect, Batch) else None
+        if isinstance(first, Multi) and any(map(matches, first.operations)):
+            faults.before = lambda effect: None
+            action()
+
+    faults.before = before
+
+
+def test_lock_is_not_opened_in_shared_epoch_after_repair_has_begun(zk, other_zk, zkfence_namespace, token, faults):
+    lose_race_for_epoch(zk, zkfence_namespace)
+    before_transaction(
+        faults,
+        lambda operation: isinstance(operation, Delete),  # of the marker, as the lock is opened
+        lambda: run_steps(Session.of(other_zk), raise_cutoff, Layout(zkfence_namespace), 100),
+    )
+    assert token(zk, "a").epoch > 100
+
+
+def test_delayed_increment_does_not_lower_epoch_of_adopted_namespace(zk, other_zk, zkfence_namespace, token, faults):
+    """``/epoch`` has version 0 in both namespaces, so only the version of the namespace node distinguishes them."""
+    epoch_path = f"{zkfence_namespace}/epoch"
+
+    def rebuild():
+        other_zk.delete(zkfence_namespace, recursive=True)
+        repair(other_zk, Token.of(100, 0), namespace=zkfence_namespace, namespace_id="lost")
+
+    before_transaction(faults, lambda each: isinstance(each, SetData) and each.path == epoch_path, rebuild)
+    lose_race_for_epoch(zk, zkfence_namespace)
+    assert token(other_zk, "a").epoch > 100
+
+
+def test_lock_above_the_last_issued_epoch_is_not_joined(zk, other_zk, zkfence_namespace, token):
+    """After one existing lock, a session reads only the next lock's node, and compares it with the cached epoch."""
+    first, _ = token(other_zk, "a"), token(other_zk, "b")
+    other_zk.set(f"{zkfence_namespace}/epoch", b"%d" % first.epoch)
+    token(zk, "a")
+    with pytest.raises(NamespaceDamaged, match="lower than epoch"):
+        token(zk, "b")

@@ -11,8 +11,6 @@ from zkfence_receivers.conformance import Grant
 from .tools.bench import add
 from .tools.guard import account, client, fence
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def store(bench):
@@ -28,6 +26,7 @@ def empty(bench):
     bench.connection.select_db(bench.database)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "stop",
     [
@@ -50,6 +49,14 @@ def test_migrate_rejects_load_that_stopped_before_the_marks(bench, store, stop, 
         check_health(bench.open())
 
 
+def test_migrate_does_not_replace_dropped_marks(bench):
+    bench.sql("DROP TABLE zkfence_resources")
+    with pytest.raises(StoreFailed, match="zkfence_resources was dropped"):
+        bench.open().migrate()
+    assert bench.sql("SHOW TABLES LIKE 'zkfence_resources'") == ()
+
+
+@pytest.mark.slow
 def test_first_migration_can_stop_after_any_statement(bench):
     empty(bench)
     store = bench.open()
@@ -59,6 +66,7 @@ def test_first_migration_can_stop_after_any_statement(bench):
     store.migrate(routines=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["floors", "retirements", "outbox", "bypass_words"])
 def test_check_rejects_engine_without_transactions(bench, store, table):
     if table == "outbox":
@@ -110,6 +118,7 @@ def test_migrate_rejects_triggers_that_stayed_on_renamed_marks(bench, store):
     store._check_retirement(all_upgraded=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["DROP USER", "REVOKE ALL PRIVILEGES, GRANT OPTION FROM"])
 def test_lost_definer_is_reported_until_account_is_restored(bench, loss):
     definer, everything = f"a{bench.database}@'127.0.0.1'", f"ALL ON {bench.database}.*"

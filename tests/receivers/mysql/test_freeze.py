@@ -11,7 +11,7 @@ from zkfence_receivers import Outbox, OutcomeUnknown, StoreFailed, UnsafeStore
 from zkfence_receivers._mysql._settings import MySQLSettings
 from zkfence_receivers.conformance import Grant
 
-from .tools.bench import add
+from .tools.bench import Bench, add
 
 READ_ONLY, TRANSACTIONS = "SET GLOBAL read_only = ON", "SET GLOBAL TRANSACTION READ ONLY"
 FREEZES = pytest.mark.parametrize("freeze", [READ_ONLY, TRANSACTIONS])
@@ -92,6 +92,41 @@ def test_outcome_of_block_is_looked_up_during_freeze(bench, worker_url, freeze, 
                 proxy.lose_request("COMMIT")
         assert proxy.lost == 1
     assert bench.numbers == ([6, 7] if committed else [6])
+
+
+@FREEZES
+def test_outcome_is_not_taken_from_another_read_only_server(bench, freeze):
+    """A second database and a new ``server_id`` stand in for a replica that has not received the commit yet."""
+    with contextlib.ExitStack() as stack:
+        replica = stack.enter_context(contextlib.closing(Bench(bench.server)))
+        stack.callback(thaw, bench)
+        proxy = stack.enter_context(Proxy(bench.server.port))
+        for each in (bench, replica):
+            job(each.open(), 6)
+        primary = [bench.connect(port=proxy.port)]
+        store = bench.open(lambda: primary.pop() if primary else replica.connect())
+
+        def switch():
+            stack.enter_context(bench.setting("server_id", 99))
+            bench.sql(freeze)
+
+        with pytest.raises(OutcomeUnknown), store.transaction("r", Grant(7)) as connection:
+            add(connection, 7)
+            proxy.lose_reply("COMMIT", then=switch)
+    assert bench.numbers == [6, 7]
+
+
+def test_outcome_is_unknown_if_mark_is_retired_before_the_server_becomes_read_only(bench):
+    def retire_and_freeze():
+        bench.sql("DELETE FROM zkfence_resources")
+        bench.sql(READ_ONLY)
+
+    with Proxy(bench.server.port) as proxy:
+        store = bench.open(bench.url(proxy.port))
+        with pytest.raises(OutcomeUnknown), store.transaction("r", Grant(7)) as connection:
+            add(connection, 7)
+            proxy.lose_reply("COMMIT", then=retire_and_freeze)
+    assert bench.numbers == [7]
 
 
 @pytest.mark.parametrize("committed", [True, False])

@@ -112,6 +112,15 @@ def test_floor_applies_to_job_on_connection_that_has_loaded_part_of_a_dump(bench
         pass
 
 
+def test_floor_applies_to_routine_without_foreign_key_checks(bench, store):
+    raise_floor(store, 7)
+    with (
+        bench.connect(init_command="SET foreign_key_checks = 0") as caller,
+        pytest.raises(pymysql.Error, match="floor"),
+    ):
+        fence(caller, "r", 6, lock=LOCK)
+
+
 def test_check_fails_if_floors_have_lost_their_triggers(bench, store):
     raise_floor(store, 2**63 - 1)
     check_health(store)

@@ -17,6 +17,7 @@ from zkfence_receivers._mysql._settings import MySQLSettings
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import Bench, add
+from .tools.splitting_proxy import SplittingConnection
 
 NAMES = ["a", "A", "a ", "ä", "a\0", "a%", "a'\\", "\N{SNOWMAN}", "x" * 255, "x" * 254 + "X"]
 
@@ -51,6 +52,51 @@ def test_settings_unsafe_on_power_failure_are_rejected(values: tuple[object, ...
     assert settings.check_server("r", (1_000_000, 0, 0, 1, 0, 0, 1)) > 400_000
     with pytest.raises(UnsafeStore, match=rf"{name} is .*in my.cnf"):
         settings.check_server("r", (1_000_000, 0, 0, *values))
+
+
+@pytest.mark.parametrize(("name", "value"), [("sync_binlog", "2"), ("innodb_doublewrite", "'DETECT_ONLY'")])
+def test_fast_path_rejects_partial_durability(bench: Bench, name: str, value: str) -> None:
+    """The binary log and the doublewrite buffer are chosen at startup, so the queries get constants in their place."""
+    variables = {"log_bin": "1", "sync_binlog": "1"}
+
+    def connect() -> Any:
+        def query(sql: str | bytes) -> int:
+            text = sql if isinstance(sql, str) else sql.decode()
+            for variable, constant in variables.items():
+                text = text.replace(f"@@{variable}", constant)
+            return plain_query(text)
+
+        connection: Any = bench.connect()
+        plain_query, connection.query = connection.query, query
+        return connection
+
+    store = bench.open(connect)
+    handle = store.claim("r", Grant(7))
+    handle.write(b"durable")
+    variables[name] = value
+    with pytest.raises(UnsafeStore, match=name):
+        handle.write(b"data")
+    with pytest.raises(UnsafeStore, match=name), store.transaction("r", Grant(8)):
+        pytest.fail("the block must not run")
+    assert handle.read() == b"durable"
+
+
+def test_read_is_not_taken_from_writable_replica(bench: Bench) -> None:
+    """A session with an old snapshot and its own ``server_id`` stands in for a lagging replica."""
+    if not bench.is_mariadb:
+        pytest.skip("only MariaDB has a server_id for each session")
+    server = bench.server
+    login = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
+    with bench.connect() as replica:
+        replica.query("SET SESSION server_id = 99")
+        store = bench.open(lambda: SplittingConnection(replica, **login, database=bench.database))
+        handle = store.claim("r", Grant(7))
+        handle.write(b"old")
+        replica.query("START TRANSACTION WITH CONSISTENT SNAPSHOT")
+        handle.write(b"new")
+        assert handle.read() == b"new"
+        with pytest.raises(UnsafeStore, match="a proxy sends reads to"):
+            store.check()
 
 
 def test_non_transactional_tables_are_rejected(bench: Bench) -> None:

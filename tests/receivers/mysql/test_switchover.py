@@ -3,10 +3,9 @@
 import pytest
 import sqlalchemy
 
-from tests.tools.lossy_proxy import Proxy as LossyProxy
 from tests.tools.mysql_replica import ReplicatedMySQL
 from tests.tools.proxy import PlainLink, Proxy
-from zkfence_receivers import MySQLReceiver, Outbox, OutcomeUnknown, UnsafeStore
+from zkfence_receivers import MySQLReceiver, Outbox, UnsafeStore
 from zkfence_receivers._mysql import _connections
 from zkfence_receivers.conformance import Grant
 
@@ -112,21 +111,6 @@ def test_old_connection_is_replaced(servers, address, monkeypatch):
         monkeypatch.setattr(_connections, "LIFETIME", 0.0)
         job(store, 3)
     assert (token_in(old), token_in(new)) == (2, 3)
-
-
-@FREEZES
-def test_outcome_is_not_taken_from_another_read_only_server(servers, freeze):
-    old, new = servers
-    old.sql(freeze)
-    with LossyProxy(new.port) as proxy:
-        ports = iter([proxy.port])
-        with (
-            MySQLReceiver(lambda: old.connect(port=next(ports, old.port))) as store,
-            pytest.raises(OutcomeUnknown),
-            store.transaction("r", Grant(2)),
-        ):
-            proxy.lose_reply("COMMIT")
-    assert token_in(new) == 2
 
 
 @pytest.mark.parametrize("read_only", ["ON", "OFF"])

@@ -8,11 +8,11 @@ import django.db
 import pytest
 import sqlalchemy.exc
 
-from zkfence import LockTimeout, RetryableError
-from zkfence_receivers import StoreBusy, TransactionEnded
+from zkfence import LockLost, LockTimeout, RetryableError
+from zkfence_receivers import OutcomeUnknown, StoreBusy, TransactionEnded
 
-from .tools.databases import Grant
-from .tools.orms import SESSIONS, Django, only
+from .tools.databases import Grant, Postgres
+from .tools.orms import SESSIONS, Django, SyncSession, only
 
 RETRIED = (RetryableError, sqlalchemy.exc.SQLAlchemyError, django.db.Error)
 
@@ -50,7 +50,6 @@ def test_program_still_catches_its_own_hook_error(db, orm):
     assert db.things == {1: 300}
 
 
-@pytest.mark.slow
 @only(*SESSIONS)
 def test_hook_that_cannot_connect_through_asyncpg_reports_the_commit(orm):
     import asyncio
@@ -75,4 +74,17 @@ def test_retryable_error_after_manual_commit_reports_the_commit(db, orm, with_or
         orm.end("commit") if with_orm and not isinstance(orm, Django) else run("COMMIT")
         raise StoreBusy("other", "busy")
     assert caught.value.committed
+    assert db.things == {1: 100}
+
+
+@only(SyncSession, on=Postgres)
+def test_lost_lock_is_not_retryable_if_the_outcome_is_unknown(db):
+    lost = LockLost("r", "its session expired")
+    with pytest.raises(OutcomeUnknown) as caught, db.store.transaction("r", Grant(7)) as connection:
+        connection.cursor().execute("UPDATE things SET value = 100")
+        connection.cursor().execute("COMMIT")
+        db.take_over("SELECT 1")  # replaces the mark that showed the commit
+        raise lost
+    assert caught.value.__cause__ is lost
+    assert not isinstance(caught.value, RETRIED)
     assert db.things == {1: 100}

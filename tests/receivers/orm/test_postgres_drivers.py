@@ -16,9 +16,11 @@ import psycopg2.extensions
 import psycopg2.extras
 import pytest
 from sqlalchemy import text
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession
 
 from tests.tools.lossy_proxy import Proxy
+from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
 from zkfence_receivers import (
     Outbox,
@@ -73,7 +75,7 @@ def test_mark_write_and_entry_share_one_transaction_and_loaded_object_is_refresh
         pytest.fail("the block must not run")
 
 
-@on(Asyncpg, Psycopg2, marks=())
+@on(Asyncpg, Psycopg2, DjangoPsycopg2, marks=())
 def test_write_after_rollback_statement_is_not_committed_on_its_own(db, orm):
     with pytest.raises(TransactionEnded), orm.block(orm.claim()):
         orm.run("ROLLBACK")
@@ -82,9 +84,9 @@ def test_write_after_rollback_statement_is_not_committed_on_its_own(db, orm):
     assert db.things == {1: 222}
 
 
-@on(Asyncpg, Psycopg2)
-@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-@pytest.mark.parametrize("before", [None, "SELECT 1", "COMMIT"])
+@on(Asyncpg, Psycopg2, marks=())
+@pytest.mark.parametrize("level", ["READ COMMITTED", *slow("REPEATABLE READ", "SERIALIZABLE")])
+@pytest.mark.parametrize("before", [*slow(None, "SELECT 1"), "COMMIT"])
 def test_block_has_the_engines_isolation_level_and_leaves_the_session_transactional(db, open_orm, level, before):
     orm = open_orm(engine_options={"isolation_level": level})
     if before:
@@ -111,6 +113,15 @@ def test_session_that_has_read_creates_mark_only_while_floor_triggers_fire(db, o
     with pytest.raises(UnsafeStore, match="triggers that enforce floors"), orm.job({"new": Grant(7)}):
         pytest.fail("the block must not run")
     assert (set(db.things), db.store.mark("new")) == ({1, 2}, None)
+
+
+@on(Asyncpg, marks=())
+def test_block_that_continues_after_a_failed_statement_reports_the_rollback(db, orm):
+    with pytest.raises(StoreFailed, match="continued after a statement failed"), orm.job({"r": Grant(7)}):
+        orm.add(2)
+        with pytest.raises(DBAPIError):
+            orm.run("SELECT 1 / 0")
+    assert db.things == {1: 0}
 
 
 @on(Asyncpg, Asyncio)
@@ -147,6 +158,18 @@ def test_rollback_to_savepoint_from_before_the_block_is_reported(db, orm):
     assert db.things == {1: 222}
 
 
+@on(Psycopg2, databases=[Private], marks=())
+def test_failed_hook_of_two_phase_session_reports_the_commit(db, open_orm):
+    def hook():
+        raise StoreBusy("other", "busy")
+
+    orm = open_orm(twophase=True)
+    with pytest.raises(TransactionEnded, match="do not repeat"), orm.job({"r": Grant(7)}):
+        orm.add(2)
+        orm.after_commit(hook)
+    assert 2 in db.things
+
+
 @on(Asyncpg, Psycopg2, databases=[Private])
 def test_two_phase_session_commits_with_its_mark(db, open_orm):
     orm = open_orm(twophase=True)
@@ -160,7 +183,7 @@ def test_two_phase_session_commits_with_its_mark(db, open_orm):
     assert (set(db.things), db.store.mark("r").written, db.sql("SELECT gid FROM pg_prepared_xacts")) == ({1, 3}, 8, [])
 
 
-@on(Asyncpg, Psycopg2, DjangoPsycopg2)
+@on(Asyncpg, Psycopg2, DjangoPsycopg2, marks=())
 @pytest.mark.parametrize("lost", ["request", "reply"])
 def test_outcome_of_first_job_is_looked_up_in_the_orms_database(db, proxy, open_orm, lost):
     orm = open_orm(proxy.port)
@@ -175,7 +198,7 @@ def test_outcome_of_first_job_is_looked_up_in_the_orms_database(db, proxy, open_
     assert (proxy.lost, 2 in db.things) == (1, lost == "reply")
 
 
-@on(Asyncpg, Psycopg2, databases=[Private])
+@on(Asyncpg, Psycopg2, databases=[Private], marks=())
 def test_cancelled_wait_for_standby_is_repeated(db, orm):
     handle = orm.claim()
 
@@ -280,8 +303,8 @@ class Interrupted:
                 resume, value = self._coroutine.throw, error
 
 
-@on(Asyncpg)
-@pytest.mark.parametrize("reads_first", [False, True])
+@on(Asyncpg, marks=())
+@pytest.mark.parametrize("reads_first", [False, *slow(True)])
 def test_cancellation_at_any_await_commits_all_or_nothing_and_leaves_the_session_usable(db, orm, reads_first):
     orm.claim(1)
     store, session = orm.stores[-1], orm.session
@@ -405,7 +428,7 @@ def test_plain_warning_is_not_taken_for_an_unconfirmed_commit(db, orm):
     assert 2 in db.things
 
 
-@on(Asyncpg, Asyncio)
+@on(Asyncpg, Asyncio, marks=())
 def test_task_that_outlives_a_failed_block_cannot_write_into_the_connections_next_transaction(db, orm):
     orm.claim(1)
 

@@ -15,8 +15,6 @@ from .tools.clients import add, done, each_client, entered, opened
 from .tools.guard import stamp
 from .tools.splitter import Splitter
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def servers():
@@ -47,6 +45,7 @@ def standby(servers, bench):
         admin.execute("SELECT pg_wal_replay_resume()")
 
 
+@pytest.mark.slow
 @each_client("conninfo", "pool")
 async def test_receiver_follows_address_from_standby_to_primary(bench, standby, kind):
     with Proxy(f"127.0.0.1:{standby.port}", PlainLink) as address:
@@ -61,6 +60,7 @@ async def test_receiver_follows_address_from_standby_to_primary(bench, standby, 
     assert bench.rows == list(range(8, 14))
 
 
+@pytest.mark.slow
 @each_client("conninfo")
 @pytest.mark.parametrize("obeys_hint", [True, False])
 async def test_read_never_returns_value_of_standby(bench, standby, kind, obeys_hint):

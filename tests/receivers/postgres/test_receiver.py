@@ -20,6 +20,7 @@ from psycopg_pool import ConnectionPool
 from zkfence_receivers import (
     MarkCorrupt,
     PostgresReceiver,
+    RetryableError,
     StaleToken,
     StoreFailed,
     TransactionEnded,
@@ -253,7 +254,12 @@ def test_standby_is_rejected(dedicated_server: LocalPostgres) -> None:
         signal.touch()
         dedicated_server.restart()
         try:
-            for attempt in (lambda: handle.write(b"two"), lambda: store.claim("new", Grant(8)), store.check):
+            for attempt in (
+                lambda: handle.write(b"two"),
+                lambda: store.claim("new", Grant(8)),
+                store.check,
+                handle.read,
+            ):
                 with pytest.raises(UnsafeStore, match="standby"):
                     attempt()
         finally:
@@ -312,6 +318,13 @@ def test_unreadable_server_setting_warns_that_store_is_unverified() -> None:
         settings.check_server("r", [None, b"on", b"150000", b"false"])  # Warns only once.
     with pytest.raises(UnsafeStore, match="13 or later"):
         settings.check_server("r", [b"on", b"on", b"120005", b"false"])
+
+
+@pytest.mark.parametrize("fsync", [b"on", b"off"])
+def test_standby_is_retryable_only_if_it_is_otherwise_safe(fsync: bytes) -> None:
+    with pytest.raises(UnsafeStore, match="standby") as rejected:
+        PostgresSettings.of(15, 10, "verify").check_server("r", [fsync, b"on", b"150000", b"true"])
+    assert isinstance(rejected.value, RetryableError) == (fsync == b"on")
 
 
 def test_permission_error_lists_required_privileges(bench: Bench) -> None:

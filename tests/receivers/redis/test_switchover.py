@@ -11,7 +11,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tests.tools.proxy import PlainLink, Proxy
-from zkfence_receivers import OutcomeUnknown, ReceiverError, RedisReceiver, UnsafeStore, aio
+from zkfence_receivers import OutcomeUnknown, ReceiverError, RedisReceiver, RetryableError, UnsafeStore, aio
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalRedis
 
@@ -49,6 +49,19 @@ def test_demoted_master_serves_no_request(server, name, protocol):
         store.claim("r", Grant(7)).write(b"old")
         with demoted(server), pytest.raises(UnsafeStore, match="connect to the master"):
             REQUESTS[name](store)
+
+
+def test_replica_is_retryable_only_if_it_is_otherwise_safe(server):
+    with demoted(server), server.client() as client:
+        with pytest.raises(RetryableError):
+            RedisReceiver(client).claim("r", Grant(7))
+        client.config_set("appendfsync", "no")
+        try:
+            with pytest.raises(UnsafeStore, match="appendfsync") as rejected:
+                RedisReceiver(client).claim("r", Grant(7))
+        finally:
+            client.config_set("appendfsync", "always")
+    assert not isinstance(rejected.value, RetryableError)
 
 
 def test_error_for_replica_does_not_offer_to_skip_checks(server):
