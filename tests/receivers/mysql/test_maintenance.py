@@ -112,13 +112,14 @@ def test_floor_applies_to_job_on_connection_that_has_loaded_part_of_a_dump(bench
         pass
 
 
-def test_floor_applies_to_routine_without_foreign_key_checks(bench, store):
-    raise_floor(store, 7)
-    with (
-        bench.connect(init_command="SET foreign_key_checks = 0") as caller,
-        pytest.raises(pymysql.Error, match="floor"),
-    ):
-        fence(caller, "r", 6, lock=LOCK)
+def test_floor_applies_to_older_client_without_foreign_key_checks(bench, store):
+    """A block of 0.3.0 inserts a complete mark, whatever the session's settings."""
+    with job(store, 6):
+        pass
+    [(mark,)] = bench.sql("SELECT mark FROM zkfence_resources")
+    assert retire(store, 7) == 1
+    with bench.connect(init_command="SET foreign_key_checks = 0") as older, pytest.raises(pymysql.Error, match="floor"):
+        run(older, "INSERT INTO zkfence_resources (resource, mark) VALUES ('r', %s)", mark)
 
 
 def test_check_fails_if_floors_have_lost_their_triggers(bench, store):
