@@ -33,7 +33,7 @@ from .._receiver_async import diagnosing as async_diagnosing
 from .._receiver_async import turn_of
 from .._request_events import timed_request
 from ..words import Action, Claimant, Stamp, Stamps, check_name
-from ..words._stamp_counter import stamps_at
+from ..words._stamp_counter import stamps_at, take_over_turns
 from ._after_commit import note_interrupted_commit
 from ._lost_responses import BlockRequest
 
@@ -108,6 +108,7 @@ class Job:
         with first.turn, ExitStack() as stack:  # unlike ExitStack, a plain "with" is signal-safe
             for stamps in others:
                 stack.enter_context(stamps.turn)
+            stack.callback(take_over_turns, self._stamps.values())
             requests = self._requests(stack, deduplicate)
             with diagnosing(self._grants):
                 connection = stack.enter_context(block(requests, *extra))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
@@ -108,6 +108,19 @@ class Stamps:
         """Check the grant and return a stamp for a read. Reads are not numbered."""
         self.check()
         return replace(self._first, op=None, mode=Mode.READ)
+
+
+def take_over_turns(held: Iterable[Stamps]) -> None:
+    """Make this thread the owner of request locks that another one acquired, so that it can release them.
+
+    FastAPI may enter a dependency's ``transaction()`` block in one pool thread and leave it in another, but only its
+    owner can release an RLock. Call this after the block has ended, because a waiting request may get its turn first.
+    """
+    foreign = [each._turn for each in held if not (each._call or each._turn._is_owned())]  # type: ignore[union-attr]
+    for lock in foreign:  # free all before taking any, or this could deadlock with a waiter that needs several
+        lock._release_save()  # type: ignore[union-attr]  # private, but threading.Condition relies on it too
+    for lock in foreign:
+        lock.acquire()
 
 
 class _TaskHold:
