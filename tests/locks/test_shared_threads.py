@@ -183,12 +183,26 @@ def test_context_does_not_keep_released_lock_alive(make: Make) -> None:
 
 
 @pytest.mark.parametrize("overlap", [1, 100])
-def test_long_lived_context_does_not_accumulate_holds(overlap: int) -> None:
+def test_long_lived_context_does_not_accumulate_holds(pool: ThreadPoolExecutor, overlap: int) -> None:
     class Hold:
         pass
 
     context, held = Context(), deque[Hold](maxlen=overlap)
     for _ in range(2000):
         held.append(Hold())
-        context.run(_owner.record_hold, held[-1])
+        pool.submit(context.run, _owner.record_hold, held[-1]).result()
     assert sum(map(len, context[_owner._holds])) < 2 * overlap + 1
+
+
+def test_event_loop_with_older_context_joins_hold_of_main_program(make: Make) -> None:
+    """Async test runners keep one context for all tests, while a synchronous fixture acquires the lock later."""
+    lock = make(reentrant=True)
+
+    async def job() -> int:
+        with lock as inner:
+            return inner.token
+
+    with asyncio.Runner() as runner:
+        runner.get_loop()  # copies the context
+        with lock as grant:
+            assert runner.run(job()) == grant.token

@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from operator import call
 from typing import Final, TypeAlias
-from weakref import ref
+from weakref import WeakSet, ref
 
 SHARED_THREAD: Final = (
     "another request or task acquired it in this thread, and may need the thread to release it. In a thread pool, pass "
@@ -30,10 +30,16 @@ _References: TypeAlias = tuple[ref[object], ...]
 # ones.
 _holds: Final[ContextVar[tuple[_References, _References]]] = ContextVar("zkfence_holds", default=((), ()))
 _MAX_RECENT: Final = 32
+# The holds that the main thread acquired outside any event loop. They belong to the program as a whole, which includes
+# a loop whose context is older than the hold, as with a reused asyncio.Runner or the sync fixture of an async test.
+_program_holds: Final[WeakSet[object]] = WeakSet()
 
 
 def record_hold(hold: object) -> None:
     """Record that the current context has acquired ``hold``."""
+    if _is_main_program():
+        _program_holds.add(hold)
+        return
     recent, older = _holds.get()
     if len(recent) >= _MAX_RECENT:
         recent, older = (), tuple(filter(call, older + recent))
@@ -49,7 +55,7 @@ def is_own(hold: object, owner: object) -> bool:
         return True
     # Without a running event loop, the main thread counts as one holder. It may have acquired the lock in another
     # context, for example inside an asyncio.run() that has since returned.
-    if owner is threading.main_thread() and not _is_loop_running():
+    if _is_main_program() or hold in _program_holds:
         return True
     return any(ref(hold) in holds for holds in _holds.get())
 
@@ -61,6 +67,10 @@ def may_queue(timeout: float | None) -> bool:
     timeout ends the wait if it has none.
     """
     return timeout is not None and timeout < math.inf and not _is_loop_running()
+
+
+def _is_main_program() -> bool:
+    return threading.current_thread() is threading.main_thread() and not _is_loop_running()
 
 
 def _is_loop_running() -> bool:
