@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Generator
 from contextvars import ContextVar
@@ -130,9 +129,10 @@ def _ended(kind: type) -> type:
     def reject(*arguments: object, **options: object) -> NoReturn:
         raise used_after_block()
 
-    def ignore(self: object) -> object:
-        return asyncio.sleep(0) if isinstance(self, psycopg.AsyncConnection) else None
+    async def ignore_async(self: object) -> None:
+        """The outbox recognizes an asyncio connection by its coroutine function ``commit``."""
 
+    ignore = ignore_async if issubclass(kind, psycopg.AsyncConnection) else lambda self: None
     # If the session has been closed since, _check_connection_ok would raise OperationalError before any I/O.
     methods = {"wait": reject, "_check_connection_ok": reject, "commit": ignore, "rollback": ignore}
     return type(f"Ended{kind.__name__}", (kind,), {"closed": True, "__slots__": (), **methods})
