@@ -111,4 +111,5 @@ def test_client_follows_upgrade_and_rollback_of_gateways(sources: dict[str, Path
         gateway.restart()
         report.read()
         report.write(bytes(900_000))  # its POST is rejected, or nginx responds with 502
+        report.read()
         assert methods_of_a_large_write() == ["PUT"]

@@ -74,8 +74,9 @@ def test_every_recorded_variable_is_tested():
     recorded = {name for release in RELEASES for name in recorded_interface(release)["environment"]}
     users = [Path(__file__), COMPAT / "test_mixed_workers.py", *COMPAT.glob("*/programs/*.*")]
     tested = {name for path in users for name in re.findall(r"ZKFENCE_\w+", path.read_text())}
-    # The exceptions are a Django setting and a pytest plugin switch, covered by tests/receivers/orm and tests/testing.
-    assert {name.removesuffix("_FILE") for name in recorded} - tested <= {"ZKFENCE_UNFENCED", "ZKFENCE_SKIP_MISSING"}
+    # The exceptions are two ORM settings and a pytest plugin switch, covered by tests/receivers/orm and tests/testing.
+    elsewhere = {"ZKFENCE_UNFENCED", "ZKFENCE_ORM_HOOKS", "ZKFENCE_SKIP_MISSING"}
+    assert {name.removesuffix("_FILE") for name in recorded} - tested <= elsewhere
 
 
 def test_zookeeper_settings_are_read_from_environment(secured, set_secret, monkeypatch, zkfence_namespace):

@@ -58,7 +58,11 @@ def classpath(tmp_path_factory):
 @pytest.fixture
 def curator(zookeeper, classpath):
     command = [find_installation().java, "-Xmx64m", "-XX:TieredStopAtLevel=1", "-cp", classpath, "CuratorHolder"]
-    with subprocess.Popen([*command, zookeeper], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    # The Makefile passes a class archive for ZooKeeper's class path. With another one, Java warns on standard output.
+    environment = {name: value for name, value in os.environ.items() if name != "JDK_JAVA_OPTIONS"}
+    with subprocess.Popen(
+        [*command, zookeeper], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
+    ) as process:
         yield Curator(process)
         process.kill()
 

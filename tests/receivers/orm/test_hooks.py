@@ -30,6 +30,7 @@ def test_object_from_before_the_block_is_reloaded_with_hooks_off(db, open_orm, m
     monkeypatch.setattr(_sqlalchemy, "enabled", lambda: False)
     orm = open_orm(expire_on_commit=False)
     thing = orm.get()
+    orm.session.commit()  # MariaDB rejects a block in a transaction that has already read
     db.take_over(token=5)
     with orm.job({"r": Grant(7)}):
         thing.value += 1
