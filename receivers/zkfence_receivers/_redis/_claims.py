@@ -50,6 +50,8 @@ class Claims:
 
     def including(self, also: Iterable[object]) -> Claims:
         """Return these claims together with those of the handles in ``also``, or raise if they cannot be combined."""
+        if also == ():  # the default, which every call with one resource passes
+            return self
         if not isinstance(also, Iterable):
             also = [None]  # report a bare handle like any other wrong argument
         stamps, allowed = dict(self._stamps), []
