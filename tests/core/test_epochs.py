@@ -59,7 +59,9 @@ def test_epoch_rollover_is_skipped_if_own_node_was_deleted(attempt: Attempt, own
 
 def test_no_epoch_is_issued_once_the_version_of_the_epoch_node_matches_any() -> None:
     """ZooKeeper skips the comparison for version -1, so two clients could both issue the next epoch."""
-    steps = find_epoch(Attempt(Layout("/z"), "a", "guid", b""), SESSION, lambda: "id")
+    namespace = Namespace(Seal("/z", 0), "id", 0)  # the shared one remembers the openings of other tests
+    session: Any = SimpleNamespace(cache=SimpleNamespace(namespace=lambda path: namespace))
+    steps = find_epoch(Attempt(Layout("/z"), "a", "guid", b""), session, lambda: "id")
     next(steps)
     with pytest.raises(EpochExhausted):
         steps.send(Replies(0.0, (Node(b"5", stat(1)._replace(version=-1)), NoNode())))
