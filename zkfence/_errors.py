@@ -198,7 +198,7 @@ class ForeignNode(LockError):
 
 
 class EpochExhausted(LockError):
-    """The namespace has issued 2**32 epochs. Replace it, as described in docs/repair.md."""
+    """The namespace has issued 2**32 epochs. See "Replacing a namespace" in ``zkfence docs maintenance``."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(

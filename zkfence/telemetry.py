@@ -202,7 +202,10 @@ class _Metrics:
             yield metrics.Observation(number, {"zkfence.session.state": state})
 
     def stop(self) -> None:
-        """Reset the gauges. Prometheus retains the last pushed values for minutes, and would alert on them."""
+        """Reset the gauges before the final export.
+
+        Prometheus retains the last pushed values for minutes, and would otherwise alert on those of a stopped process.
+        """
         self._stopped = True
         self._open.clear()
 

@@ -143,7 +143,7 @@ def retire(
 
 
 def advice_for(client: KazooClient, namespace: str, lock_name: str, *, is_in_use: bool) -> str:
-    """Return the remedy for a lock that holds the floor back, as the predicate of a sentence."""
+    """Return the state of a lock that holds the floor back, and the remedy, as text that follows the lock's name."""
     if is_in_use:
         return "is in use. If it is never idle, keep its name outside the prefix"
     command = _tidy_command(client, namespace, glob.escape(lock_name))

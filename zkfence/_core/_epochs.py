@@ -200,7 +200,9 @@ class _EpochLookup:
             changes.append(Create(self._lock, dump(epoch=epoch), container=attempt.temporary))
         else:
             changes.append(SetData(self._lock, dump(epoch=epoch), lock_node.stat.version))
-        if attempt.path:  # an attempt tracks one node, so it cannot delete this one and also create the first contender
+        if attempt.path:
+            # The attempt still has a node in the closed counter path. It can track only one node, so this transaction
+            # deletes that one, and leaves the new counter path without a first contender.
             counter = Create(counter_path(self._lock, epoch), container=attempt.temporary)
             yield from send_one(Multi((Delete(attempt.path), *changes, counter)))
             attempt.clear_node()

@@ -255,7 +255,10 @@ def send(*operations: Operation, leaving: PastHolder | None = None) -> Steps[Rep
 
 
 def pace(tries: int) -> Steps[None]:
-    """Back off before try number ``tries`` of a loop. The second is immediate, because one lost race is routine."""
+    """Back off before attempt number ``tries`` of a loop.
+
+    The second attempt starts immediately, because losing one race against another client is routine.
+    """
     if tries > 2:
         yield Backoff(tries - 1)
 

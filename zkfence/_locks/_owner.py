@@ -4,6 +4,8 @@ A thread pool or an event loop runs other work on a thread while a lock that was
 frameworks and asyncio give each request or task a copy of some `contextvars` context. Each hold is therefore recorded
 in the context that acquires it, where only that context and its later copies can see it. One id per context would not
 work: every request would inherit it from a parent context that had used a lock before.
+
+The exception is a hold that the main thread acquires outside any event loop; see `_program_holds`.
 """
 
 from __future__ import annotations
@@ -30,13 +32,14 @@ _References: TypeAlias = tuple[ref[object], ...]
 # ones.
 _holds: Final[ContextVar[tuple[_References, _References]]] = ContextVar("zkfence_holds", default=((), ()))
 _MAX_RECENT: Final = 32
-# The holds that the main thread acquired outside any event loop. They belong to the program as a whole, which includes
-# a loop whose context is older than the hold, as with a reused asyncio.Runner or the sync fixture of an async test.
+# The holds that the main thread acquired outside any event loop. They belong to the program as a whole, so every task
+# on that thread counts as their holder. Recording them in `_holds` would hide them from a task whose context was copied
+# before the acquisition, as with a reused asyncio.Runner, or an async test with a sync fixture.
 _program_holds: Final[WeakSet[object]] = WeakSet()
 
 
 def record_hold(hold: object) -> None:
-    """Record that the current context has acquired ``hold``."""
+    """Record ``hold`` for the current context, or for the whole program in the main thread outside an event loop."""
     if _is_main_program():
         _program_holds.add(hold)
         return

@@ -203,7 +203,9 @@ class HeldLocks(HeldLocksBase):
                 path, czxid = attempt.path, attempt.czxid
                 if self._by_path.get(path) is holding:
                     nodes.append((holding, path, czxid, path))
-                    if attempt.temporary:  # its lock node can be deleted before it; see `is_orphaned`
+                    # Watch a temporary lock's own node too, because a server can delete that node while the contender's
+                    # node still exists; see `is_orphaned`.
+                    if attempt.temporary:
                         self._by_lock.setdefault(attempt.lock_path, set()).add(holding)
                         nodes.append((holding, path, czxid, attempt.lock_path))
         for start in range(0, len(nodes), BATCH):

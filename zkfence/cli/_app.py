@@ -57,7 +57,9 @@ def _convert(parameter: Any, convert_with_typer: Callable[..., Any], ctx: Any, v
 
     typer's own conversion imports pydantic, even for ``None``, which adds 0.15 s to the start of a command.
     """
-    with suppress(Exception):  # typer reports invalid values, and converts all values if its internals differ
+    # After any error, fall back to typer's conversion. It reports an invalid value properly, and also works if this
+    # version of typer lacks the internal attributes that are used here.
+    with suppress(Exception):
         declared = parameter.type_descriptor
         if parameter.name == "help" and value is None:
             value = False  # typer needs no pydantic for a bool

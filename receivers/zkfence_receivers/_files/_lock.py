@@ -75,7 +75,9 @@ class Locks(Generic[T]):
 
         The lock is always released on exit, even if a signal handler raises before the acquisition is recorded.
         """
-        notice_fork()  # flock does not exclude processes that share an inherited descriptor
+        # A forked child must reopen the lock files, because flock does not exclude processes that share an inherited
+        # descriptor.
+        notice_fork()
         file, acquired = self._files.get(name) or self._new_file(name, resource), False
         try:
             deadline = None if file.mutex.acquire(blocking=False) else self._wait_for_mutex(file, resource)

@@ -140,7 +140,10 @@ def _opening(path: Path) -> Iterator[ExitStack]:
 
 
 def _read_keeping(meta: Directory, xattrs: bool, *, recovering: bool = False) -> Keeping | None:
-    """Return where the store keeps write records, or ``None`` if it is new. The disk may be full, so avoid writing."""
+    """Return where the store keeps write records, or ``None`` if the store is new.
+
+    This writes nothing unless it is ``recovering``, so that an existing store can be opened on a full disk.
+    """
     raw = meta.read(_STORE.mark)
     if raw is None:
         return None

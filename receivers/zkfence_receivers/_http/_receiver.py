@@ -123,7 +123,9 @@ class HttpReceiver(Receiver):
             try:
                 return self._attempt(request)
             except NoResponse as error:
-                self._all_upgraded = False  # after a rollback, a proxy reports an old gateway's rejection as 502
+                # Probe again before the next large write (see `_accepts_large_post`). The gateways may have been
+                # downgraded to 0.4.0 or earlier, and a proxy reports their rejection of a large POST as 502.
+                self._all_upgraded = False
                 if lost is not None or not (error.retryable and numbered):
                     raise request_failed(request, error) from error
                 lost = error
@@ -184,7 +186,11 @@ class HttpReceiver(Receiver):
         return self._all_upgraded
 
     def _reaches_old_gateway(self) -> bool:
-        """Send one probe. It has a short timeout, because every probe that meets a stalled gateway delays the write."""
+        """Send one probe, and return whether a gateway of 0.4.0 or earlier responded to it.
+
+        A write waits for all probes, so each has a short read timeout, in case it is routed to a stalled gateway. A
+        probe without a response is no evidence of an old gateway, and returns false.
+        """
         timeout = urllib3.Timeout(connect=self._timeout.connect_timeout, read=_PROBE_TIMEOUT)
         try:
             return _is_rejection(self._send("GET", METHODS[Action.DELETE][1], RESOURCE, {}, timeout=timeout), 404)

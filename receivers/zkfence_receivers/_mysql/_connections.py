@@ -64,7 +64,7 @@ class MySQLSession:
         self.traced: Any = None  # the connection as its factory returned it, which may be a tracer's proxy
         self.named_locks: list[str] | None = None
         self.watch = CommitWatch()
-        self.server = ""  # where this connection's transactions run
+        self.server = ""  # the identity (`SERVER`) of the server that runs this connection's transactions
         self.opened = 0.0
         self._role = ""
 
@@ -265,7 +265,8 @@ class MySQLSession:
             raise TypeError("the connection factory must open a new connection each time")
         _in_use.add(connection)
         connection.autocommit(True)
-        self.run("START TRANSACTION")  # a proxy routes it to the primary
+        # Read the settings in a transaction, because a proxy may send a single query to a replica.
+        self.run("START TRANSACTION")
         found = self.run(VARIABLES).fetchall()
         self._settings.variables = {text_of(name): text_of(value) for name, value in found}
         [(database, engine, server, role)] = self.run(_DESCRIBE, TABLE).fetchall()
@@ -338,7 +339,8 @@ class MySQLSessionPool:
                     if session.for_users != for_users:
                         session.convert(for_users=for_users)
                     if not slot.is_extra or session.try_connect():
-                        slot.is_idle = lambda: session.watch.is_idle  # noqa: B023  # the loop ends here
+                        # This is the last iteration, so `session` is not rebound under the lambda.
+                        slot.is_idle = lambda: session.watch.is_idle  # noqa: B023
                         yield session
                         usable = True
                         return

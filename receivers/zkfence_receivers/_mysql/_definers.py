@@ -62,7 +62,8 @@ def lacking(session: MySQLSession, table: str, needs: Mapping[str, Sequence[str]
     ``needs`` maps privileges to the quoted names of tables or procedures.
     """
     found = ["TRIGGER"] if int(session.run(_TRIGGER_IS_FROM_ROLE, table.encode()).fetchall()[0][0]) else []
-    with contextlib.closing(session):  # no request may reuse it with other roles
+    # SET ROLE changes the session's privileges, so close it afterwards instead of letting a request reuse it.
+    with contextlib.closing(session):
         session.run(f"SET ROLE {text_of(session.run(_ROLES).fetchall()[0][0])}")
         return found + [each for each, names in needs.items() if any(_is_denied(session, each, one) for one in names)]
 
@@ -103,7 +104,9 @@ def check_definers(session: MySQLSession) -> None:
         try:
             session.run("START TRANSACTION")
             session.run(probe)
-        except pymysql.Error as error:  # MariaDB reports a missing definer as 1045 to most users
+        except pymysql.Error as error:
+            # 1449 means that the definer's account does not exist. To most users, MariaDB reports that as 1045 (access
+            # denied). Any other denial counts only if its message names an account other than the caller.
             if code_of(error) in (1045, 1449) or (code_of(error) in DENIED and f"'{caller}'@" not in error.args[1]):
                 raise StoreFailed("", f"the routines or triggers cannot run. {DEFINER} ({error})") from error
         session.run("ROLLBACK")

@@ -50,7 +50,9 @@ WHERE constraint_schema = DATABASE()
 AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))"""
 _ARGUMENTS: Final = re.compile(r"CALL zkfence_guard\(X?'[^']*', (X?)'([^']*)', (TRUE|FALSE),")
 _PREFIX: Final = re.compile(r"zkfence_[0-9a-f]{16}_")
-_KIND: Final = re.compile(f".*?({'|'.join(_TRIGGERS)})(_spare)?.*")  # gh-ost adds a suffix to the names
+# Extracts a trigger's kind from its name. Any suffix is ignored, because gh-ost, a tool for online schema changes, adds
+# one when it copies a table's triggers.
+_KIND: Final = re.compile(f".*?({'|'.join(_TRIGGERS)})(_spare)?.*")
 
 
 def protect_sql(table: str, resource: str, audit: bool) -> str:

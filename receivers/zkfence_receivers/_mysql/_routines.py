@@ -256,8 +256,10 @@ guard: BEGIN
     END IF;
 END"""
 
-# These checks are a stored procedure, so that exported SQL runs them too. ``prefix`` is the prefix of the trigger
-# names, or NULL to accept any. ``key_column`` is empty for a fixed resource name, and NULL to accept any engine.
+# Checks a table before its triggers are created or dropped. This is a stored procedure, so that exported SQL runs the
+# checks too. ``prefix`` is the expected prefix of the trigger names, or NULL to accept any. ``key_column`` is a column
+# of the resource template, or empty if the resource has a fixed name. It is NULL when a protection is removed, which
+# skips the checks of the engine and the column.
 _CHECK_TABLE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_table(
     target VARCHAR(64) CHARACTER SET utf8mb4, prefix VARBINARY(64), key_column VARCHAR(64) CHARACTER SET utf8mb4

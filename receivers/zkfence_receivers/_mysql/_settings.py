@@ -16,7 +16,8 @@ VARIABLES: Final = """
 SHOW VARIABLES
 WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on')"""
 SERVER: Final = "CONCAT_WS(':', @@hostname, @@port, @@server_id)"
-_NOT_READ_ONLY: Final = "CONCAT(@@read_only) IN ('0', 'OFF')"  # a number, but one of four words since MariaDB 12
+# The value is a number, but a word from MariaDB 12 on, so compare it as text.
+_NOT_READ_ONLY: Final = "CONCAT(@@read_only) IN ('0', 'OFF')"
 _OFF: Final = ("0", "OFF")
 _PACKET: Final = "@@max_allowed_packet"
 _OVERHEAD: Final = 64 * 1024  # bytes reserved for the rest of the statement

@@ -30,8 +30,9 @@ ENSURE_ROW: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
 # Use only locking reads before the user's SQL, because a plain read would take the snapshot before all marks are
 # locked. ``flags`` packs several values into one column, because PyMySQL parses column definitions slowly. Its first
-# value is 1 if the named lock was acquired. The index hint fails if a rebuild has lost the primary key, without which
-# every request would insert a mark of its own.
+# value is 1 if the named lock (see `MySQLSettings.needs_named_lock`) was acquired. The index hint makes the statement
+# fail if the table was rebuilt without its primary key. In such a table, `ENSURE_ROW` would insert another row for
+# every request instead of locking the existing mark.
 LOCK: Final = """
 SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS flags
 FROM {0}.zkfence_resources USE INDEX (PRIMARY) WHERE resource = %s FOR UPDATE"""

@@ -55,7 +55,10 @@ _ANY_MARK: Final = "SELECT 1 FROM {0}.zkfence_resources LIMIT 1"
 
 
 def outdated(session: MySQLSession) -> list[str]:
-    """Return the routines and triggers that are old or half replaced, among those that the user can see."""
+    """Return the routines and triggers that need an upgrade, among those that the user can see.
+
+    That includes any for which an interrupted `_replace` has left a spare copy.
+    """
     installed = _installed(session)
     wanted = {head[2]: _version(each) for each in STATEMENTS if (head := _HEAD.match(each))}
     return [name for name in wanted if installed.get(name, wanted[name]) < wanted[name] or f"{name}_spare" in installed]
@@ -66,7 +69,8 @@ def check_tables(session: MySQLSession) -> None:
     installed = _installed(session)
     guards = {name: "zkfence_resources" for name in installed if re.match("zkfence_[0-9a-f]{16}_", name)}
     for witness, table in (_REQUIRES | guards).items():
-        # Probe the witness first, because a concurrent first migration may create both meanwhile.
+        # Probe the witness (see `_REQUIRES`) first. In the other order, a concurrent first migration could create both
+        # between the two probes, and the table would seem to have been dropped.
         if (witness in installed or not _probe(session, witness)) and _probe(session, table) == ER.NO_SUCH_TABLE:
             raise StoreFailed(
                 "",

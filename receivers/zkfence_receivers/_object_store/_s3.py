@@ -82,8 +82,11 @@ class S3Receiver(BucketReceiver):
         self._put_options = check_put_options(put_options)
 
     def _objects(self, backoff: Backoff) -> BotoObjects:
-        if self._pid != os.getpid():  # processes that share a connection receive each other's responses
-            self._client.close()  # only drops this process's idle connections; the client opens new ones
+        # A forked child inherits the client's pooled connections. If it used them, parent and child would receive each
+        # other's responses.
+        if self._pid != os.getpid():
+            # This closes only the child's copies of the idle sockets. The client stays usable, and opens new ones.
+            self._client.close()
             self._pid = os.getpid()
         return BotoObjects(self._client, self._bucket, self._put_options, backoff)
 

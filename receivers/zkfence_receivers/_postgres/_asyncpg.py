@@ -52,7 +52,9 @@ class Asyncpg:
     async def commit(self, step: Commit) -> list[Result]:
         unconfirmed = []
 
-        def on_notice(connection: object, notice: Any) -> None:  # see `detect_disconnect`
+        # If the wait for a synchronous standby is cancelled, the server only warns, and reports the COMMIT as
+        # successful. Collect that warning, as `detect_disconnect` does for psycopg.
+        def on_notice(connection: object, notice: Any) -> None:
             if notice.server_source_function == "SyncRepWaitForLSN":
                 unconfirmed.append(notice.message)
 

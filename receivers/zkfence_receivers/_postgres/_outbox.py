@@ -69,7 +69,7 @@ class OutboxBackend:
             return bool(executor_of(connection).send(Send((self._insert(resource, key, body),)))[0].rows)
 
     async def async_add(self, adapter: Any, resource: str, key: str, body: bytes) -> bool:
-        """``adapter`` is SQLAlchemy's DB-API adapter, or a psycopg connection."""
+        """Like `add`, in an asyncio block. ``adapter`` is SQLAlchemy's DB-API adapter, or a psycopg connection."""
         connection = unwrapped(getattr(adapter, "driver_connection", adapter))
         insert = self._insert(resource, key, body)
         with _translated(resource):

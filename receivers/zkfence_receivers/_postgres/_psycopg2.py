@@ -13,7 +13,8 @@ from .._sql._lost_responses import ConnectionLost
 from ._drivers import converted_errors, query_of, status_of
 from ._steps import Commit, Result, Send, Statement
 
-# The types that our statements select besides bytea: bool, name, bigint, integer, text and void.
+# A type caster that returns values as unparsed bytes, as the protocol expects. The numbers are the OIDs of the types
+# that the receiver's statements select, other than bytea: bool, name, bigint, integer, text and void.
 _RAW: Final = extensions.new_type(
     (16, 19, 20, 23, 25, 2278), "RAW", lambda text, _: None if text is None else text.encode()
 )

@@ -339,7 +339,7 @@ class PostgresHandle(Handle):
             with handle.transaction(django.db.connection):      # replaces the outermost atomic()
                 Report.objects.filter(pk=7).update(body=body)
 
-        The row is locked before your first statement, so every isolation level is safe. A block that uses a grant must
-        exit in the thread that entered it; one that uses a `caller` may exit in another thread.
+        The row is locked before your first statement, so every isolation level is safe. A block may be entered in one
+        thread and exit in another, as in a FastAPI dependency.
         """
         return self._receiver._transaction(self._job, session, isolation_level)

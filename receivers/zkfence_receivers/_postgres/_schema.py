@@ -313,8 +313,11 @@ class Tables:
 
 @lru_cache
 def _open_template(rows: int, claimed: bool) -> str:
-    """Return the upsert for ``rows`` requests. It creates no mark if the resource has data (`Unfenced`) or the table
-    lacks its triggers. If ``claimed`` is true, it skips any missing or lower mark: the store has lost the claim.
+    """Return the upsert that writes the marks of ``rows`` requests.
+
+    It creates no mark if the resource has data (`Unfenced`), or if the table lacks the triggers that enforce floors.
+    ``claimed`` means that the token has already claimed the resources. A missing or lower mark then shows that the
+    store has lost that claim, so the upsert neither creates nor raises one.
     """
     has_mark, has_data = _HAS_ROW.format(table="{marks}"), _HAS_ROW.format(table="{data}")
     return (

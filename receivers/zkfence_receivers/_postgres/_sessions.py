@@ -1,4 +1,4 @@
-"""What keeps a reused connection tied to one block at a time, and to a server that accepts writes."""
+"""Keeps a reused connection tied to one block at a time, and to a server that accepts writes."""
 
 from __future__ import annotations
 
@@ -130,7 +130,10 @@ def _ended(kind: type) -> type:
         raise used_after_block()
 
     async def ignore_async(self: object) -> None:
-        """The outbox recognizes an asyncio connection by its coroutine function ``commit``."""
+        """Do nothing. This must be a coroutine function, not just return an awaitable.
+
+        `Outbox.add` recognizes an asyncio connection by whether its ``commit`` is a coroutine function.
+        """
 
     ignore = ignore_async if issubclass(kind, psycopg.AsyncConnection) else lambda self: None
     # If the session has been closed since, _check_connection_ok would raise OperationalError before any I/O.

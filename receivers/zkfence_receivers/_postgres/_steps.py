@@ -99,8 +99,10 @@ class LostWhileIdle(ConnectionLost):
 
 
 class FirstError:
-    """Raises the error that aborted a pipeline. Enter it outside the pipeline, and `deferred` inside: if an error
-    propagates through a pipeline, psycopg logs a warning about the statements that the server skipped.
+    """A context manager that raises the error that aborted a psycopg pipeline, once the pipeline has ended.
+
+    If an error propagates through a pipeline, psycopg logs a warning about the statements that the server skipped. To
+    avoid that, enter this object outside the pipeline, and `deferred`, which holds the error back, inside it.
     """
 
     _error: BaseException | None = None

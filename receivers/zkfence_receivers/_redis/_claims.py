@@ -50,7 +50,8 @@ class Claims:
 
     def including(self, also: Iterable[object]) -> Claims:
         """Return these claims together with those of the handles in ``also``, or raise if they cannot be combined."""
-        if also == ():  # the default, which every call with one resource passes
+        # Skip the validation if ``also`` was omitted, as it is for every pipeline or script on a single resource.
+        if also == ():
             return self
         if not isinstance(also, Iterable):
             also = [None]  # report a bare handle like any other wrong argument
@@ -85,7 +86,11 @@ class Claims:
         return Claims(self._store, stamps, self.allowed.including(allowed))
 
     def check(self) -> None:
-        """Raise if a grant is known to be lost or released. Call this before `turn`, which can hang after a fork."""
+        """Raise if a grant is known to be lost or released.
+
+        Call this before `turn`. A forked child may have inherited a request lock that another thread held, and would
+        wait for it indefinitely.
+        """
         for each in self._stamps.values():
             each.check()
 
@@ -109,7 +114,8 @@ class Claims:
     def async_turn(self) -> AbstractAsyncContextManager[object]:
         return self._all_async_turns() if self._others else turn_of(self._stamps[self.resource])
 
-    # The locks are taken in name order, so that two threads or tasks with opposite transfers cannot deadlock.
+    # The request locks are taken in name order, so that two threads or tasks cannot deadlock if they list the same
+    # resources in a different order.
 
     @contextmanager
     def _all_turns(self) -> Iterator[None]:

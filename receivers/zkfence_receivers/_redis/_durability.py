@@ -133,7 +133,10 @@ def _is_creating_aof(info: Info) -> bool:
 
 
 def mode(info: Info) -> str:
-    """Return ``standalone``, ``cluster`` or ``sentinel``. Valkey reports it under another name."""
+    """Return the server's mode: ``standalone``, ``cluster`` or ``sentinel``, or ``?`` if INFO does not report it.
+
+    Redis calls the field ``redis_mode``, and Valkey calls it ``server_mode``.
+    """
     return info.get("redis_mode") or info.get("server_mode", "?")
 
 

@@ -55,7 +55,7 @@ ResourceStamps: TypeAlias = dict[str, Stamp]
 MAX_VALUE: Final = 512 * 2**20  # bytes; the default of proto-max-bulk-len
 _MIN_VALUE_LIMIT: Final = 2**20  # the lowest value that proto-max-bulk-len can be set to
 
-_DELIVERY_TIMEOUT: Final = b"20"  # milliseconds
+_DELIVERY_TIMEOUT: Final = b"20"  # milliseconds for replicas to receive a write; see `wait_commands`
 _REPLICA_AOF_HINT: Final = (
     "Replicas confirm only what they have synced to disk, so they need `appendonly yes` and `appendfsync always` too"
 )
@@ -163,8 +163,9 @@ def wait_commands(options: DurabilityOptions, use_waitaof: bool) -> list[bytes]:
     timeout = b"%d" % max(1, round(options.replicas_timeout * 1000))
     if not use_waitaof:
         return [pack(b"WAIT", replicas, timeout)]
-    # WAITAOF asks the replicas only once. If that question arrives together with the write, they answer before their
-    # fsync, and next report a second later. A short WAIT first gives them the time to receive the write.
+    # WAITAOF makes the master request the replicas' progress only once. If a replica receives that request together
+    # with the write, it responds before it has synced the write to disk, and its next periodic report comes up to a
+    # second later. A short WAIT first lets the write arrive ahead of the request.
     return [pack(b"WAIT", replicas, _DELIVERY_TIMEOUT), pack(b"WAITAOF", b"1", replicas, timeout)]
 
 
@@ -221,7 +222,10 @@ class Change(Request):
 
 
 def unknown_change(stamps: ResourceStamps, reason: str, cause: Exception | None) -> OutcomeUnknown:
-    """Return the error for a pipeline or script that may have been applied. ``cause`` failed its retry, if any."""
+    """Return the error for a pipeline or script that may have been applied.
+
+    ``cause`` is the error with which an explicit retry failed, or ``None`` after a first attempt.
+    """
     if HALF_DONE in reason:
         advice = "do not send it again, because part of it may have been applied; read the keys and correct them"
     elif not all(map(is_numbered, stamps.values())):
@@ -293,7 +297,8 @@ class Perform(Call[Reply]):
             elif request.script:
                 outcome = response.pop() if isinstance(response[-1], list) else ()
         found = read_result(request.resource, response)
-        # Check the replicas first, because a duplicate can raise AlreadyApplied, which reports success.
+        # Check the replicas' confirmations before `raise_refusal`. For a duplicate, that can raise AlreadyApplied,
+        # which callers take for success, although a failover could still lose a change that the replicas lack.
         if found.verdict in (Verdict.ADMITTED, Verdict.DUPLICATE) and (missing := self._replication_error()):
             raise self._unknown(missing)
         request.raise_refusal(found.verdict, found.mark, floor=found.floor)

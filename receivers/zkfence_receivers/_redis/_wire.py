@@ -53,7 +53,7 @@ def arguments(request: Request) -> tuple[bytes, bytes, bytes]:
 
 
 def stamp_arguments(stamp: Stamp, digest: str) -> tuple[bytes, bytes]:
-    """Return the ``sender`` and ``number`` arguments."""
+    """Return a call's ``sender`` (token, lock and holder) and ``number`` (op and digest, or empty without an op)."""
     number = b"" if stamp.op is None else b"%d %b" % (stamp.op, digest.encode())
     return _sender(stamp.token, stamp.lock, stamp.holder), number
 

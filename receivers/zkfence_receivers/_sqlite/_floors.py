@@ -36,7 +36,8 @@ def floors(connection: sqlite3.Connection) -> dict[str, Token]:
 
 
 def raise_floor(connection: sqlite3.Connection, prefix: str, floor: Token) -> Token:
-    objects(connection)  # never replace a dropped table with an empty one
+    # This raises if a table was dropped, which the statements below could otherwise replace with an empty one.
+    objects(connection)
     for statement in _CREATE:
         connection.execute(statement)
     connection.execute(_RAISE, (prefix, int(floor)))

@@ -122,7 +122,8 @@ class Stepper:
 
         If ``slow`` never reaches that line, ``fast`` runs after it.
         """
-        # Submit in advance: `slow` may be paused inside another submit(), which holds a lock that all executors share.
+        # Submit `fast` now, behind a wait for `start`. Submitting it during the pause could deadlock, because `slow`
+        # may be paused inside another submit(), which holds a lock that all executors share.
         start = threading.Event()
         self._fast.submit(start.wait)
         running = self._fast.submit(fast)

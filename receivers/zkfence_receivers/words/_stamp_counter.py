@@ -111,14 +111,18 @@ class Stamps:
 
 
 def take_over_turns(held: Iterable[Stamps]) -> None:
-    """Make this thread the owner of request locks that another one acquired, so that it can release them.
+    """Make this thread the owner of the request locks (`Stamps.turn`) in ``held``, so that it can release them.
 
-    FastAPI may enter a dependency's ``transaction()`` block in one pool thread and leave it in another, but only its
-    owner can release an RLock. Call this after the block has ended, because a waiting request may get its turn first.
+    FastAPI may enter a dependency's ``transaction()`` block in one pool thread and leave it in another, but only the
+    thread that acquired an RLock can release it. Each such lock is therefore freed by force and acquired again. A
+    waiting request may run between those two steps, so call this only after the block has committed or rolled back.
     """
     foreign = [each._turn for each in held if not (each._call or each._turn._is_owned())]  # type: ignore[union-attr]
-    for lock in foreign:  # free all before taking any, or this could deadlock with a waiter that needs several
-        lock._release_save()  # type: ignore[union-attr]  # private, but threading.Condition relies on it too
+    # Free all locks before acquiring any. A waiter that needs several may take a freed one and then wait for the next,
+    # while this thread waits for the first.
+    for lock in foreign:
+        # _release_save() does not check the owner. It is private, but threading.Condition relies on it too.
+        lock._release_save()  # type: ignore[union-attr]
     for lock in foreign:
         lock.acquire()
 

@@ -161,7 +161,11 @@ def async_block_of(given: Any) -> OpenBlock | None:
 
 
 async def async_driver_connection(given: Any) -> Any:
-    """Return SQLAlchemy's DB-API adapter, or ``given`` itself. Sends a SAVEPOINT that ``begin_nested()`` deferred."""
+    """Return SQLAlchemy's DB-API adapter for an asyncio session or connection, and otherwise ``given`` itself.
+
+    A session defers the SAVEPOINT of ``begin_nested()`` until it needs its connection. This call sends it, so that a
+    statement on the adapter runs inside that savepoint.
+    """
     if hasattr(given, "sync_session"):
         given = await given.connection()
     return (await given.get_raw_connection()).dbapi_connection if hasattr(given, "run_sync") else given

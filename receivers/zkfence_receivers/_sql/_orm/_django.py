@@ -135,7 +135,9 @@ class DjangoBlock(OrmBlock):
             connection.run_on_commit = hooks
             try:
                 run_hooks()
-            except Exception as error:  # a library that wraps atomic() would take it for a failed commit
+            except Exception as error:
+                # Raise a hook's error only after atomic() has exited, because a library that wraps atomic() would take
+                # it for a failed commit.
                 errors.append(error)
 
         with connection.wrap_database_errors:
@@ -147,7 +149,8 @@ class DjangoBlock(OrmBlock):
         try:
             self._leave_atomic(None)
         finally:
-            if "commit" in vars(connection):  # atomic() took other steps than expected
+            # `finish` removes the replacements. If they remain, the exit of atomic() never called set_autocommit().
+            if "commit" in vars(connection):
                 finish(True)
         if errors:
             raise errors.pop()

@@ -275,7 +275,9 @@ def _check_bulk_write(query: Any, instances: Sequence[Any], names: Collection[st
 
 @DJANGO.contained
 def _share_snapshot(descriptor: Any, parent: Any, instance: Any, *_: object, **__: object) -> None:
-    if descriptor.field.remote_field.parent_link:  # the parent is built from the child's values, without a query
+    # With multi-table inheritance, Django builds the parent object from the child's values, without a query. Those
+    # values are as old as the child's, so the two share one snapshot.
+    if descriptor.field.remote_field.parent_link:
         parent._state.zkfence = _loaded(instance)
 
 

@@ -78,7 +78,8 @@ def only_this_task(connection: Any, resource: str) -> Iterator[None]:
 
 class ConnectionBlock(OrmBlock):
     _hooks = SQLALCHEMY
-    _needs_hooks = False  # a Connection loads no objects
+    # The process-wide hooks track loaded ORM objects, and a Connection loads none.
+    _needs_hooks = False
 
     def __init__(self, job: Job, given: Any) -> None:
         super().__init__(job)
