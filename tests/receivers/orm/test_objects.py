@@ -7,6 +7,7 @@ import pickle
 from decimal import Decimal
 
 import pytest
+from django.db import connections
 from django.db.models import F
 from sqlalchemy import select
 from sqlalchemy.orm import aliased, contains_eager, selectinload, with_loader_criteria
@@ -201,21 +202,41 @@ def test_filtered_collection_keeps_its_filter(db, open_orm, how):
 
 
 @only(Django)
-@pytest.mark.parametrize("how", ["save", "bulk_update", "upsert", "deleted"])
+@pytest.mark.parametrize("how", ["save", "bulk_update", "upsert", "positional upsert", "deleted"])
 def test_outdated_django_instance_is_not_saved(db, orm, how):
     thing = orm.objects.get()
     db.take_over("DELETE FROM things" if how == "deleted" else "UPDATE things SET value = 222")
     expected = db.things
     with conflict(), orm.block(orm.claim(9)):
         thing.value += 1
+        unique = ["id"] if isinstance(db, Postgres) else None
         if how == "upsert":
-            unique = ["id"] if isinstance(db, Postgres) else None
-            orm.objects.bulk_create([thing], update_conflicts=True, update_fields=["value"], unique_fields=unique)
+            fields = iter(["price", "value"])
+            orm.objects.bulk_create([thing], update_conflicts=True, update_fields=fields, unique_fields=unique)
+        elif how == "positional upsert":
+            orm.objects.bulk_create([thing], None, False, True, ["value"], unique)
         elif how == "bulk_update":
             orm.objects.bulk_update([thing], ["value"])
         else:
             thing.save()
     assert db.things == expected
+
+
+@only(Django, on=Postgres)
+def test_django_instance_refreshed_during_claim_is_checked(db, orm):
+    thing, handles = orm.objects.get(), []
+
+    def claim_after_query(execute, *query):
+        execute(*query)
+        db.take_over()
+        handles.append(orm.claim(9))
+
+    with connections[orm.objects.db].execute_wrapper(claim_after_query):
+        thing.refresh_from_db()
+    thing.value += 1
+    with conflict(), orm.block(*handles):
+        thing.save()
+    assert db.things == {1: 222}
 
 
 @only(Django)

@@ -228,8 +228,9 @@ def _with_snapshot(plain_refresh: Callable[..., Any]) -> Callable[..., Any]:
     def refresh_from_db(self: Any, *args: Any, **options: Any) -> Any:
         args = tuple(map(_reiterable, args))
         options = {name: _reiterable(value) for name, value in options.items()}
+        began = time.monotonic()  # another thread may complete a claim between the query and its snapshot
         result = plain_refresh(self, *args, **options)
-        _after_refresh(self, *args, **options)
+        _after_refresh(self, began, *args, **options)
         return result
 
     return refresh_from_db
@@ -240,8 +241,10 @@ def _reiterable(value: object) -> object:
 
 
 @DJANGO.contained
-def _after_refresh(instance: Any, using: object = None, fields: Any = None, *_: object, **__: object) -> None:
-    _after_load(instance, fields)
+def _after_refresh(
+    instance: Any, began: float, /, using: object = None, fields: Any = None, *_: object, **__: object
+) -> None:
+    _record(instance, fields, _Snapshot(_values(instance), began))
     if instance._state.db and (block := _block_on(instance._state.db)):
         # An earlier save() in this block may have scheduled its values to be recorded on commit. Override them.
         block.snapshot_on_commit(instance, fields)
@@ -299,7 +302,10 @@ def _install() -> None:
 
     @functools.wraps(plain_bulk_create)
     def bulk_create(self: Any, objs: Any, *args: Any, **options: Any) -> Any:
-        objs, updated = list(objs or ()), options.get("update_fields") or ()
+        args = tuple(map(_reiterable, args))
+        options = {name: _reiterable(value) for name, value in options.items()}
+        # Django's parameters after objs are batch_size, ignore_conflicts, update_conflicts and update_fields.
+        objs, updated = list(objs or ()), (args[3] if len(args) > 3 else options.get("update_fields")) or ()
         _check_bulk_write(self, objs, updated)
         written = [None if each._state.adding else updated for each in objs]
         created = plain_bulk_create(self, objs, *args, **options)
