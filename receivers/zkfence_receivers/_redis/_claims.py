@@ -29,6 +29,7 @@ from ..words import (
     RetryableError,
     Stamps,
     UnsafeStore,
+    ZkfenceError,
 )
 from ..words._stamp import is_numbered
 from ._keys import AllowedKeys
@@ -36,6 +37,7 @@ from ._protocol import ResourceStamps, unknown_change
 
 # The limit for one change. One MSET stores all marks, with a key and a value each, and Lua's stack holds 8,000 values.
 MAX_RESOURCES: Final = 3_900
+_FAILURES_OF_RETRY: Final = (Refused, MarkCorrupt, UnsafeStore, RetryableError)
 
 
 class Claims:
@@ -152,7 +154,9 @@ class Claims:
         """
         try:
             yield
-        except (Refused, MarkCorrupt, UnsafeStore, RetryableError) as error:
+        except ZkfenceError as error:
+            if isinstance(error, ReceiverError) and not isinstance(error, _FAILURES_OF_RETRY):
+                raise  # already describes the change itself, as `AlreadyApplied` or a script's stored error does
             if self._others:
                 raise unknown_change(stamps, f"the retry failed: {error}", error) from error
             error.add_note("This was a retry. The first attempt may have been applied, so do not simply rerun the job.")

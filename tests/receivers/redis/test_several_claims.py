@@ -291,6 +291,24 @@ def test_invalid_handles_are_rejected_before_any_change(client, store, transfer)
     assert (client.mget(MARKS), balances(client)) == (marks, [0, 0])
 
 
+def test_retry_after_release_leaves_outcome_unknown(proxy, client):
+    transfer = ScriptTransfer()
+    with (
+        MemoryZooKeeper() as server,
+        zkfence.connect(server.hosts, session_timeout=60) as zk,
+        through(proxy, 0) as lossy,
+    ):
+        store = RedisReceiver(lossy)
+        with zkfence.FencedLock(zk, "b") as released:
+            handles = store.claim("a", grant("a")), store.claim("b", released)
+            proxy.lose_reply("EVAL\r\n")
+            with pytest.raises(OutcomeUnknown) as lost:
+                transfer(*handles)
+        with pytest.raises(OutcomeUnknown, match="the retry failed"):
+            transfer.retry(lost.value, *handles)
+    assert balances(client) == [-5, 5]
+
+
 def test_released_grant_of_listed_resource_sends_nothing(client, store, transfer):
     with MemoryZooKeeper() as server, zkfence.connect(server.hosts, session_timeout=60) as zk:
         with zkfence.FencedLock(zk, "b") as released:
