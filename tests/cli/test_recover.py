@@ -94,6 +94,19 @@ def test_interrupted_recovery_admits_nothing_and_can_be_repeated(copy, monkeypat
     assert "files adopted: 4" in copy.recover().stdout
 
 
+def test_recovery_interrupted_after_adoption_keeps_permissions(copy, monkeypatch):
+    def adopt_and_interrupt(*arguments, adopt=FileReceiver.adopt):
+        adopt(*arguments)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(FileReceiver, "adopt", adopt_and_interrupt)
+        assert copy.recover().status != 0
+
+    assert "files adopted: 3" in copy.recover().stdout
+    assert {path.stat().st_mode & 0o777 for path in copy.root.iterdir() if path.is_file()} == {0o644}
+
+
 def test_recovery_reports_wrong_namespace_without_creating_it(copy, zkfence_namespace):
     done = copy.recover(namespace=f"{zkfence_namespace}-typo")
 

@@ -72,7 +72,9 @@ def _adopt(receiver: FileReceiver, client: Client, namespace_id: str | None, res
         )
     path = Path(receiver._path, FileNames.of(resource).data)
     mode = path.stat().st_mode
-    # A temporary lock leaves no nodes behind for a per-entity name, and does not change an existing lock.
-    with FencedLock(client, lock, temporary=True).acquire(timeout=_LOCK_TIMEOUT) as grant:
-        receiver.adopt(resource, grant)
-    path.chmod(mode)  # adoption copies the file, and this receiver does not know the workers' file_mode
+    try:
+        # A temporary lock leaves no nodes behind for a per-entity name, and does not change an existing lock.
+        with FencedLock(client, lock, temporary=True).acquire(timeout=_LOCK_TIMEOUT) as grant:
+            receiver.adopt(resource, grant)
+    finally:  # also after Ctrl-C, because the next run skips a file that has been adopted
+        path.chmod(mode)  # adoption copies the file, and this receiver does not know the workers' file_mode
