@@ -133,9 +133,10 @@ async def test_request_dropped_with_expired_session_is_abandoned(
     lock: FencedLock, zk: zkfence.Client, zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If kazoo never completes the request, an acquire without a timeout must not hang."""
+    await (await lock.acquire()).release()  # the first acquisition creates its node in a transaction instead
     lost = drop_next_create(lock._session.kazoo, monkeypatch)
     acquiring = asyncio.create_task(asyncio.wait_for(lock.acquire(), 20))
-    await asyncio.to_thread(lost.wait, 60)
+    assert await asyncio.to_thread(lost.wait, 60)
     await asyncio.to_thread(end_session, zk, zkfence_ensemble.hosts)
     await (await acquiring).release()
 

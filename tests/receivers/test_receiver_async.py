@@ -65,7 +65,7 @@ def test_cancelled_request_completes_before_next_request_starts(gated: GatedStor
     async def main() -> None:
         handle = await aio.in_threads(gated).claim("r", Grant())
         slow = asyncio.create_task(handle.write(b"slow"))
-        await asyncio.to_thread(gated.entered.wait, 30)
+        assert await asyncio.to_thread(gated.entered.wait, 30)
         next_write = asyncio.create_task(handle.write(b"next"))
         for _ in range(3):  # Repeated cancellation has no further effect.
             slow.cancel()
@@ -108,7 +108,7 @@ def test_cancelled_request_releases_lock_even_if_it_fails(gated: GatedStore) -> 
     async def main() -> None:
         handle = await aio.in_threads(gated).claim("r", Grant())
         slow = asyncio.create_task(handle.write(b"slow"))
-        await asyncio.to_thread(gated.entered.wait, 30)
+        assert await asyncio.to_thread(gated.entered.wait, 30)
         slow.cancel()
         gated._marks.clear()  # Make the pending write fail.
         gated.leave.set()
@@ -127,7 +127,7 @@ def test_loop_shutdown_waits_for_running_request(gated: GatedStore) -> None:
     async def main() -> None:
         handle = await aio.in_threads(gated).claim("r", grant)
         task = asyncio.create_task(handle.write(b"slow"))
-        await asyncio.to_thread(gated.entered.wait, 30)
+        assert await asyncio.to_thread(gated.entered.wait, 30)
         threading.Timer(0.05, gated.leave.set).start()
         assert not task.done()
 
@@ -193,7 +193,7 @@ def test_cancelled_diagnosis_releases_request_lock() -> None:
         store, grant = aio.in_threads(MemoryReceiver()), DiagnosingGrant(7, slow_diagnosis)
         await store.claim("r", Grant(9))
         claiming = asyncio.create_task(store.claim("r", grant))
-        await asyncio.to_thread(entered.wait, 30)
+        assert await asyncio.to_thread(entered.wait, 30)
         claiming.cancel()
         with pytest.raises(asyncio.CancelledError):
             await claiming

@@ -218,7 +218,7 @@ def test_task_waiting_for_request_lock_can_be_cancelled() -> None:
                 leave.wait(30)
 
         holding = asyncio.create_task(asyncio.to_thread(hold))
-        await asyncio.to_thread(entered.wait, 30)
+        assert await asyncio.to_thread(entered.wait, 30)
         try:
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.05):
