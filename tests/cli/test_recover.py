@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -105,6 +106,23 @@ def test_recovery_interrupted_after_adoption_keeps_permissions(copy, monkeypatch
 
     assert "files adopted: 3" in copy.recover().stdout
     assert {path.stat().st_mode & 0o777 for path in copy.root.iterdir() if path.is_file()} == {0o644}
+
+
+def test_recovery_changes_nothing_on_file_system_without_extended_attributes(copy, monkeypatch):
+    def unsupported(*_, **__):
+        raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
+
+    def contents():
+        return {path: path.read_bytes() for path in copy.root.rglob("*") if path.is_file()}
+
+    before = contents()
+    monkeypatch.setattr(os, "setxattr", unsupported)
+
+    done = copy.recover()
+
+    assert done.status != 0
+    assert "on a file system with extended attributes" in " ".join(done.stderr.split())
+    assert contents() == before
 
 
 def test_recovery_reports_wrong_namespace_without_creating_it(copy, zkfence_namespace):

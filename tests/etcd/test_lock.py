@@ -444,6 +444,21 @@ def test_lease_renewal_is_retried_if_response_has_old_raft_term(
         assert grant._lease.ends_at > deadline
 
 
+def test_delayed_renewal_response_does_not_extend_deadline_beyond_lease(
+    etcd: EtcdClient, lock: EtcdLock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def respond_late(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        response = etcd.ask(*arguments)
+        monkeypatch.setattr("zkfence._etcd._grant.now", lambda: now() + 400)
+        return response
+
+    with lock as grant:
+        monkeypatch.setattr(etcd, "ask", respond_late)
+        assert grant._lease.renew(now() + TIMEOUT)
+        assert 0 < grant.remaining() < 600 - 400
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["compaction", "silent watch"])
 def test_waiter_detects_release_missed_by_watch(

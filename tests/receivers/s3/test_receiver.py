@@ -252,10 +252,11 @@ def test_deleted_pointer_raises_mark_corrupt(moto: Bucket) -> None:
             attempt()
 
 
-def test_pointer_to_foreign_body_raises_mark_corrupt(moto: Bucket) -> None:
+@pytest.mark.parametrize("foreign", [b"/other/body/", b"/r/body/not-a-version-"])
+def test_pointer_to_foreign_body_raises_mark_corrupt(moto: Bucket, foreign: bytes) -> None:
     moto.store.claim("r", stamp(7)).write(b"data")
     moto.store.claim("other", stamp(7)).write(b"secret")
-    pointer = moto.get(f"{moto.prefix}/.zkfence/r/pointer.json").replace(b"/r/body/", b"/other/body/")
+    pointer = moto.get(f"{moto.prefix}/.zkfence/r/pointer.json").replace(b"/r/body/", foreign)
     moto.put(".zkfence/r/pointer.json", pointer)
     with pytest.raises(MarkCorrupt):
         moto.store.claim("r", stamp(8))
