@@ -37,6 +37,10 @@ def send_from_thread():
 def is_disconnected():
     assert not client.connected
 
+def stop():
+    client.stop()
+    assert client.state == "LOST", client.state
+
 def log():
     get_logger().warning("child")
 
@@ -56,7 +60,7 @@ get_logger().warning("stall")
 stalled.wait()
 get_logger().warning("parent")
 atexit.register(resume.set)  # before the hooks that wait for the handler
-for first_use in (send_from_thread, is_disconnected, client.stop, log, lambda: None):
+for first_use in (send_from_thread, is_disconnected, stop, log, lambda: None):
     if not os.fork():
         signal.alarm(60)
         first_use()

@@ -12,10 +12,28 @@ from tests.tools.tiers import slow
 from .orm.tools.databases import MariaDB, Postgres
 from .tools.store_urls import url_of
 
+SCENARIOS = Path(__file__).with_name("tools") / "forks_in_c.py"
+
+READ_IN_CHILD = f"""
+import runpy
+globals().update(runpy.run_path({str(SCENARIOS)!r}))
+
+def read():
+    with raises(StoreFailed, "forked"):
+        store.mark("r")
+
+store = open_receiver(sys.argv[1])
+store.claim("r", stamp(1))
+join(start_child(read))
+"""
+
 
 def run(scenario, *arguments):
-    command = [sys.executable, Path(__file__).with_name("tools") / "forks_in_c.py", scenario, *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=200)
+    run_python(SCENARIOS, scenario, *arguments)
+
+
+def run_python(*arguments):
+    done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=200)
     assert done.returncode == 0, done.stderr
 
 
@@ -46,6 +64,10 @@ def test_child_waits_for_file_lock_that_parent_holds(tmp_path):
 
 def test_sqlite_rejects_child_only_if_it_inherited_a_connection(tmp_path):
     run("sqlite_works_only_if_no_connection_is_inherited", tmp_path / "shop.db")
+
+
+def test_sqlite_rejects_child_whose_first_request_is_a_read(tmp_path):
+    run_python("-c", READ_IN_CHILD, tmp_path / "shop.db")
 
 
 def test_closing_inherited_sqlite_receiver_loses_no_commit(tmp_path):

@@ -11,6 +11,7 @@ import pytest
 import redis
 import redis.asyncio
 
+from tests.tools.waiting import TIMEOUT
 from zkfence_receivers import (
     MarkCorrupt,
     Mode,
@@ -27,6 +28,7 @@ from zkfence_receivers.words import Stamp
 
 from .tools.backends import Backend
 from .tools.documented import WORKER, make_worker
+from .tools.wire import valkey
 
 FLOOR = Token.of(5, 0)  # chosen so that its decimal form ends with a zero
 FLOORS = "zkfence:{}:floors"
@@ -179,6 +181,22 @@ def test_retirement_requires_confirmation_and_safe_settings(client: redis.Redis)
     with pytest.raises(ReceiverError, match="only 0 of 1 replicas"):
         retire(RedisReceiver(client, replicas=1, replicas_timeout=0.01))
     assert store.mark("r") is not None
+
+
+@pytest.mark.slow
+def test_no_mark_is_retired_if_replica_has_floor_only_in_memory() -> None:
+    binary = valkey()  # WAITAOF needs version 7.2
+    with (
+        LocalRedis(executable=binary, config={"repl-diskless-sync-delay": 0}) as master,
+        LocalRedis(executable=binary, config={"appendonly": "no", "replicaof": f"{master.host} {master.port}"}),
+        master.client() as client,
+    ):
+        RedisReceiver(client, durability="asserted").claim("r", stamp(7))
+        assert client.wait(1, int(TIMEOUT * 1000)) == 1
+        store = RedisReceiver(client, replicas=1, replicas_timeout=0.05)
+        with pytest.raises(ReceiverError, match=r"floor is not durable.*appendonly yes"):
+            retire(store)
+        assert store.mark("r") is not None
 
 
 def test_marks_can_be_retired_at_maxmemory(client: redis.Redis) -> None:

@@ -245,6 +245,16 @@ def test_same_number_with_other_resources_is_no_duplicate(store):
     assert store.mark("b").digest != store.mark("c").digest == store.mark("a").digest
 
 
+def test_equal_change_from_copy_of_stamp_is_no_duplicate_when_combined_with_grant(client, store, transfer):
+    """Two workers hold a in turn, and both claim b with the same stamp, so their changes have the same number there."""
+    first, second = (store.claim("b", stamp(6, lock="ns/b")) for _ in range(2))
+    transfer(store.claim("a", grant("a", 7)), first)
+    source = store.claim("a", grant("a", 8))
+    with pytest.raises(OutOfOrder):
+        transfer(source, second)
+    assert balances(client) == [-5, 5]
+
+
 def test_rejected_retry_of_one_resource_keeps_its_class_and_warns(proxy, store):
     with through(proxy, 0) as lossy:
         [a] = claim(RedisReceiver(lossy), "a")
