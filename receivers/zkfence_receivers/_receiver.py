@@ -353,7 +353,8 @@ class Handle:
 EXISTED: Final = b"1"  # stored in the mark as the reply to a deletion
 ABSENT: Final = b"0"
 
-FORGOTTEN: Final = "the store has forgotten a claim that it had acknowledged"  # core.lua reports the same reason
+# Keep this text identical to the one in _redis/core.lua: the Redis client compares them to add `FORGOTTEN_ADVICE`.
+FORGOTTEN: Final = "the store has forgotten a claim that it had acknowledged"
 FORGOTTEN_ADVICE: Final = (
     "Check that this is the database where the claim was made. If it was emptied, restored from a backup or failed "
     "over to an outdated replica, other writes are missing too and older workers must be stopped: see "

@@ -29,9 +29,10 @@ _REQUIRED: Final = {
 # transaction, because sessions are shared behind a transaction pooler.
 KEEP_DURABLE: Final = """set_config('synchronous_commit', CASE current_setting('synchronous_commit')
         WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, true)"""
+# The columns that `check_server` (the first four) and `check_replica` (the fifth) read by position.
 SERVER_SETTINGS: Final = """current_setting('fsync', true), current_setting('full_page_writes', true),
         current_setting('server_version_num', true), pg_is_in_recovery()::text,
-        current_setting('session_replication_role')"""  # for `check_server` and `check_replica`
+        current_setting('session_replication_role')"""
 # statement_timeout limits the total wait for the mark's row, until `RESTORE_TIMEOUT` runs. lock_timeout is unsuitable,
 # because it restarts whenever an earlier waiter times out. The role's own timeouts are overridden, because they may
 # expire before a stalled holder is terminated.
@@ -104,9 +105,12 @@ class PostgresSettings:
         return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(key), _milliseconds(limit)))
 
     def terminate_stalled(self, key: int, spared: Iterable[bytes]) -> Statement:
-        """Return a statement that terminates stalled transactions and selects one row for each. It covers the stalls
-        that ``idle_timeout`` misses: during a COPY, an unread result or a partly received request. ``spared`` are
-        the PIDs of sessions that are making progress.
+        """Return a statement that terminates stalled sessions that hold the advisory lock ``key``, with a row for each.
+
+        A session is stalled if it is waiting for its client and its state has not changed for ``idle_timeout``. The
+        server enforces that timeout itself only between statements. It does not apply it during a COPY, while the
+        client is not reading a result, or while a request has arrived only in part. ``spared`` are the PIDs of sessions
+        to leave running, because their COPY is making progress.
         """
         pids = "{" + b",".join(spared).decode() + "}"
         return Statement(_TERMINATE_STALLED, (str(key), _milliseconds(self.idle_timeout), pids))

@@ -52,8 +52,9 @@ class Result:
 class Send:
     """Send statements as one batch, beginning a transaction unless one is open.
 
-    ``autocommit`` runs a single statement in a separate transaction, and ``commit`` appends COMMIT. ``isolation``
-    replaces the connection's level and access mode for a new transaction.
+    ``autocommit`` runs a single statement without BEGIN, so it commits immediately. ``commit`` appends COMMIT to the
+    batch. If the batch begins a transaction, ``isolation`` is the text after ``BEGIN ISOLATION LEVEL``, such as
+    ``"READ COMMITTED"`` or ``"READ COMMITTED, READ WRITE"``. With ``None``, the connection's own settings apply.
     """
 
     statements: tuple[Statement, ...]
@@ -99,10 +100,12 @@ class LostWhileIdle(ConnectionLost):
 
 
 class FirstError:
-    """A context manager that raises the error that aborted a psycopg pipeline, once the pipeline has ended.
+    """A context manager that delays the error that aborted a psycopg pipeline until the pipeline has ended.
 
-    If an error propagates through a pipeline, psycopg logs a warning about the statements that the server skipped. To
-    avoid that, enter this object outside the pipeline, and `deferred`, which holds the error back, inside it.
+    After a statement fails, the server skips the rest of the pipeline. If the error propagates out of the pipeline's
+    ``with`` block, psycopg logs a warning about the skipped statements. To avoid that warning, write
+    ``with FirstError() as first, connection.pipeline(), first.deferred():``. `deferred` then catches the error inside
+    the pipeline, and this object raises it outside.
     """
 
     _error: BaseException | None = None
@@ -118,7 +121,8 @@ class FirstError:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        # While it ends the pipeline, psycopg can raise this for a skipped statement, on top of the real error.
+        # While psycopg ends the pipeline, it can raise PipelineAborted for a statement that the server skipped. Report
+        # the failure that caused the skip instead: either `deferred` caught it, or it is this exception's context.
         if isinstance(error, psycopg.errors.PipelineAborted):
             self._error = self._error or error.__context__
         if self._error is not None and isinstance(error, psycopg.Error | None):

@@ -35,8 +35,9 @@ from ._steps import (
 )
 
 _MAX_UPSERT_ROWS: Final = 100  # limits the number of prepared statements, one per row count
-# Cancels the statement of the transaction with this id. After a failover, an unrelated transaction on the new server
-# can have the same id, so the session must also hold the resource's advisory lock, as every block does.
+# Cancels the running statement of the session with the given transaction id. After a failover, an unrelated transaction
+# on the new server can have the same id. The query therefore matches only a session that also has the given advisory
+# lock, which every block takes for its resource.
 _CANCEL: Final = """SELECT pg_cancel_backend(pid) FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE backend_xid =
     %s::xid8::xid AND locktype = 'advisory' AND (classid::bigint << 32 | objid::bigint) = %s::bigint"""
 
@@ -131,7 +132,8 @@ def close_block(
 ) -> Steps[None]:
     """Commit after the user's block has exited normally.
 
-    The driver's errors, such as a deferred constraint or a serialization failure, propagate unchanged after a rollback.
+    If the server rejects the COMMIT, for example because a deferred constraint is violated or serialization fails, the
+    transaction is rolled back and the driver's own exception is raised, not a `ReceiverError`.
     """
     resource, status = block.resource, status_of(connection)
     if status is TransactionStatus.INERROR:
@@ -158,12 +160,16 @@ def close_block(
     except ConnectionLost as error:
         yield from _resolve_outcome(protocol, block, error, by_user=not committing)
         return
-    except InFailedSqlTransaction:  # unlike other drivers, asyncpg does not report INERROR for a failed transaction
+    except InFailedSqlTransaction:
+        # A statement in the block had failed. The INERROR test above misses that with asyncpg, which reports a failed
+        # transaction as INTRANS, so it shows only now that the server has rejected the check.
         yield from _reject_failed(protocol, block)
     except psycopg.Error as error:
         if hasattr(connection, "pgconn") or error.__cause__ is None:
             raise
-        raise error.__cause__ from error.__cause__.__cause__  # an ORM recognizes only the errors of its own driver
+        # The connection is an ORM's psycopg2 or asyncpg connection, whose error was wrapped in a psycopg error for this
+        # protocol. Raise the original, because the ORM recognizes only the errors of its own driver.
+        raise error.__cause__ from error.__cause__.__cause__
     if not same:
         yield Rollback()
         yield from _resolve_outcome(protocol, block, None, by_user=True)
@@ -192,8 +198,9 @@ def _run_check(step: Send | Commit, connection: Connection | AsyncConnection) ->
         yield step
     except DivisionByZero:
         if status_of(connection) is TransactionStatus.IDLE:
-            # The check signals a different transaction by dividing by zero, which leaves that transaction open. If none
-            # is open, the error came from a deferred trigger during COMMIT.
+            # The check divides by zero on purpose if it runs in a different transaction. COMMIT is then skipped, so the
+            # connection stays in a failed transaction. An idle connection means that COMMIT did run, and that the
+            # division was in the user's own SQL, such as a deferred trigger.
             raise
         return False
     return True

@@ -1,6 +1,7 @@
-"""The claimed resources that one pipeline or script changes: its handle's, and those in ``also=``.
+"""The claimed resources that one pipeline or script changes.
 
-claims.lua checks all their marks in one call.
+They are the resource of the handle on which ``pipeline()`` or ``run_script()`` was called, and the resources of the
+handles passed as ``also=``. On the server, claims.lua checks the marks of all of them in one atomic call.
 """
 
 from __future__ import annotations
@@ -35,13 +36,18 @@ from ..words._stamp import is_numbered
 from ._keys import AllowedKeys
 from ._protocol import ResourceStamps, unknown_change
 
-# The limit for one change. One MSET stores all marks, with a key and a value each, and Lua's stack holds 8,000 values.
+# The most resources that one pipeline or script can change. claims.lua stores all their marks with one MSET, which
+# takes two arguments per mark, and Redis's Lua can pass only about 8,000 arguments to a call.
 MAX_RESOURCES: Final = 3_900
 _FAILURES_OF_RETRY: Final = (Refused, MarkCorrupt, UnsafeStore, RetryableError)
 
 
 class Claims:
-    """Numbers and orders the requests of one change. ``stamps`` has each resource's counter, the handle's own first."""
+    """The resources of one pipeline or script, with methods that take their request locks and issue their stamps.
+
+    ``stamps`` maps each resource to its request counter. The first entry is the resource of the handle that runs the
+    pipeline or script, and the others come from ``also=``. ``allowed`` decides which keys the commands may access.
+    """
 
     def __init__(self, store: object, stamps: dict[str, Stamps], allowed: AllowedKeys) -> None:
         self._store = store
@@ -56,7 +62,9 @@ class Claims:
         if also == ():
             return self
         if not isinstance(also, Iterable):
-            also = [None]  # report a bare handle like any other wrong argument
+            # A single handle, as in also=target, is not iterable. Substitute an invalid item, so that the loop raises
+            # its TypeError, which shows the correct usage.
+            also = [None]
         stamps, allowed = dict(self._stamps), []
         for handle in also:
             other = getattr(handle, "_claims", None)
@@ -88,16 +96,20 @@ class Claims:
         return Claims(self._store, stamps, self.allowed.including(allowed))
 
     def check(self) -> None:
-        """Raise if a grant is known to be lost or released.
+        """Raise if any of the grants is known to be lost or released, or was inherited through a fork.
 
-        Call this before `turn`. A forked child may have inherited a request lock that another thread held, and would
-        wait for it indefinitely.
+        Call this before taking the request locks with `turn`. If another thread held one of them during a fork, it is
+        never released in the child, which would wait indefinitely instead of getting this error.
         """
         for each in self._stamps.values():
             each.check()
 
     def take(self) -> ResourceStamps:
-        """Check the grants and return the stamps for the next change. Call this inside `turn`."""
+        """Check the grants and return each resource's next stamp.
+
+        Hold the request locks (`turn`) from this call until the response, so that requests reach the server in the
+        order of their numbers.
+        """
         return {resource: each.take() for resource, each in self._stamps.items()}
 
     def issued(self, stamps: ResourceStamps) -> bool:
@@ -110,7 +122,11 @@ class Claims:
             each._note_duplicate(resource)
 
     def turn(self) -> AbstractContextManager[object]:
-        """Hold every resource's request lock. With one resource this is the plain lock, which is signal-safe."""
+        """Return a context manager that holds every resource's request lock, which keeps its grant's requests in order.
+
+        With one resource, return the lock itself. Unlike a wrapper written in Python, a ``with`` statement directly on
+        an RLock cannot be interrupted by a signal's exception, such as KeyboardInterrupt, in a way that leaves it held.
+        """
         return self._all_turns() if self._others else self._stamps[self.resource].turn
 
     def async_turn(self) -> AbstractAsyncContextManager[object]:
@@ -136,27 +152,35 @@ class Claims:
             yield
 
     def _time_others(self, stack: ExitStack | AsyncExitStack) -> None:
-        """Emit a `Requested` event for each additional resource. The receiver emits the one for the handle's own."""
+        """Emit a `Requested` event for each resource from ``also=`` when ``stack`` closes.
+
+        The first resource is skipped, because the receiver emits its event when it performs the request.
+        """
         for resource in self._others:
             stack.enter_context(timed_request(self._store, resource, Action.CHANGE, self._stamps[resource]))
 
     def retrying(self, stamps: ResourceStamps | None) -> AbstractContextManager[object]:
-        """Enclose an explicit retry of the change that was sent with ``stamps``. ``None`` means a first attempt."""
+        """Return a context manager that adjusts the errors of ``resend()`` or ``run_script(retry=…)``; see `_retrying`.
+
+        ``stamps`` are those of the first attempt. Pass ``None`` if this is not a retry, to leave errors unchanged.
+        """
         return nullcontext() if stamps is None else self._retrying(stamps)
 
     @contextmanager
     def _retrying(self, stamps: ResourceStamps) -> Iterator[None]:
-        """Keep the failure of a retry from being read as proof that the change was never applied.
+        """Prevent the caller from taking a failed retry as proof that the change was never applied.
 
-        Errors such as `StaleToken` mean that nothing was changed, which is true of the retry, but the first attempt may
-        have been applied. With several resources, they become `OutcomeUnknown`. With one, programs written for earlier
-        releases expect the retry's own error, so it only gets a note.
+        Errors such as `StaleToken` normally mean that nothing was changed. That is true of the retry, but the first
+        attempt may have been applied. If the change has several resources, such an error is therefore replaced with
+        `OutcomeUnknown`. If it has one, the error keeps its type, because programs written for earlier releases catch
+        that type, and a warning is attached with ``add_note``.
         """
         try:
             yield
         except ZkfenceError as error:
             if isinstance(error, ReceiverError) and not isinstance(error, _FAILURES_OF_RETRY):
-                raise  # already describes the change itself, as `AlreadyApplied` or a script's stored error does
+                # Errors such as `AlreadyApplied` and `OutcomeUnknown` do not suggest that nothing was changed.
+                raise
             if self._others:
                 raise unknown_change(stamps, f"the retry failed: {error}", error) from error
             error.add_note("This was a retry. The first attempt may have been applied, so do not simply rerun the job.")

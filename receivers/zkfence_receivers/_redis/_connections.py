@@ -263,9 +263,10 @@ class Redirects:
                 return Target(ask_address=(error.host, error.port))
             if isinstance(error, MovedError):
                 return Target(refresh=True)
-            # After a failover, the old master does not always redirect. It may be down. Or it is now a replica, and
-            # fails the durability check of a new connection, or the loading of the library, before it receives a
-            # command that it could redirect. So these errors also cause a reload of the topology.
+            # After a failover, the old master does not always respond with MOVED. It may be down (ConnectionError or
+            # TimeoutError). Or it is now a replica, and the request fails before its command is sent: in the durability
+            # check of a new connection (UnsafeStore), or while loading the Lua library (ReadOnlyError). So reload the
+            # topology after these errors too, to find the new master.
             replaced = isinstance(error, ConnectionError | TimeoutError | ReadOnlyError | UnsafeStore)
             if replaced and not self._retried and (self._exchange.resend or not self._exchange.in_doubt):
                 self._retried = True  # only once: the retry policy was already applied to this node

@@ -96,8 +96,9 @@ def failover_risk(info: Info, awaited: int = 0) -> str | None:
 class Findings:
     """The result of a settings check. ``problems`` holds error messages, and ``unknown`` names unreadable settings.
 
-    ``only_settings`` is true if all problems are unsafe values of the required settings. Only then does the error
-    suggest skipping the check, because other problems, such as a server that is a replica, would remain.
+    ``only_settings`` is true if every problem is an unsafe value of a setting in `_REQUIRED`. Only then does the error
+    suggest ``durability="asserted"``, which skips the check. Skipping it does not help with other problems: a replica,
+    for example, would still reject writes.
     """
 
     def __init__(self, settings: Mapping[str, str], info: Info) -> None:

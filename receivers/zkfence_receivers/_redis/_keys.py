@@ -76,7 +76,7 @@ class AllowedKeys:
         self.slot = key_slot(keys.mark) if one_slot else None
 
     def including(self, others: Sequence[AllowedKeys]) -> AllowedKeys:
-        """Return the keys that a change may access if it also checks the marks of ``others``."""
+        """Return a copy that also allows the keys of the resources in ``others``, except their marks and reset logs."""
         combined = copy(self)
         combined._reserved = self._reserved.union(*(each._reserved for each in others))
         combined._own = (*self._own, *(stem for each in others for stem in each._own))

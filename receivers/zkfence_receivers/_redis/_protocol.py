@@ -49,7 +49,8 @@ from ._wire import (
 )
 
 T = TypeVar("T")
-# The stamp for each resource of one pipeline or script. The first is for the resource of its own handle.
+# Maps each resource of one pipeline or script to its stamp. The first entry is the resource of the handle that runs the
+# pipeline or script, and the others come from ``also=``.
 ResourceStamps: TypeAlias = dict[str, Stamp]
 
 MAX_VALUE: Final = 512 * 2**20  # bytes; the default of proto-max-bulk-len
@@ -132,7 +133,9 @@ class Call(Exchange[T]):
             raise StoreFailed(self.resource, f"{self.resource!r}: the script is invalid and did not run: {response}")
         if isinstance(response, RedisError):
             rejection = translate(self.resource, response, in_doubt=False)
-            if isinstance(rejection, UnsafeStore):  # a demoted master: reconnect, which may reach the new one
+            # A READONLY response means that this server is a replica, probably demoted by a failover. Raise it as
+            # UnsafeStore, which makes `Connections` disconnect, because a new connection may reach the new master.
+            if isinstance(rejection, UnsafeStore):
                 raise rejection from response
             raise response
         if not is_response_to(response, self._action):
@@ -163,9 +166,9 @@ def wait_commands(options: DurabilityOptions, use_waitaof: bool) -> list[bytes]:
     timeout = b"%d" % max(1, round(options.replicas_timeout * 1000))
     if not use_waitaof:
         return [pack(b"WAIT", replicas, timeout)]
-    # WAITAOF makes the master request the replicas' progress only once. If a replica receives that request together
-    # with the write, it responds before it has synced the write to disk, and its next periodic report comes up to a
-    # second later. A short WAIT first lets the write arrive ahead of the request.
+    # For WAITAOF, the master queries the replicas' progress only once. If a replica receives that query together with
+    # the write, it responds before it has synced the write to disk. WAITAOF then has to wait for the replica's next
+    # periodic report, up to a second later. To avoid that delay, a short WAIT first lets the write reach the replicas.
     return [pack(b"WAIT", replicas, _DELIVERY_TIMEOUT), pack(b"WAITAOF", b"1", replicas, timeout)]
 
 
@@ -187,9 +190,11 @@ def replication_error(options: DurabilityOptions, confirmations: object) -> str 
 
 @dataclass(frozen=True, slots=True)
 class Change(Request):
-    """A pipeline or user ``script``, with its additional ``keys`` and the names of its ``commands``.
+    """A request that runs a pipeline or, if ``script`` is set, a user's Lua script.
 
-    ``also`` has the other resources whose marks must admit the change, each with its stamp.
+    ``keys`` are the keys to declare to Redis in addition to the resource's mark and data keys. ``commands`` are the
+    names of a pipeline's commands, for error messages. ``also`` lists the other resources whose marks must admit the
+    change, each with its stamp.
     """
 
     keys: tuple[bytes, ...] = ()
@@ -205,8 +210,9 @@ class Change(Request):
     def digest(self) -> str:
         """The digest of the payload and, if there are several resources, of their names.
 
-        A duplicate on one mark is taken as proof that all resources were changed, which holds only if the first attempt
-        had the same resources.
+        If any one mark already records this request's number and digest, claims.lua reports the whole change as already
+        applied. That is correct only if the first attempt covered the same resources. Including the names gives a
+        request for a different set of resources a different digest.
         """
         names = pack(*sorted(name.encode() for name in self.stamps)) if self.also else b""
         return digest_of(self.action, self.payload + names)
@@ -222,9 +228,10 @@ class Change(Request):
 
 
 def unknown_change(stamps: ResourceStamps, reason: str, cause: Exception | None) -> OutcomeUnknown:
-    """Return the error for a pipeline or script that may have been applied.
+    """Return the `OutcomeUnknown` for a pipeline or script that may have been applied, with advice on what to do next.
 
-    ``cause`` is the error with which an explicit retry failed, or ``None`` after a first attempt.
+    ``cause`` is the error with which a retry failed, whether the user or the client's retry policy made that retry. It
+    determines whether another retry is advised. Pass ``None`` if there is no such error, as after a lost response.
     """
     if HALF_DONE in reason:
         advice = "do not send it again, because part of it may have been applied; read the keys and correct them"
@@ -258,7 +265,10 @@ class Perform(Call[Reply]):
         if isinstance(request, Change):
             keys += request.keys
             script = request.script
-            if request.also:  # claims.lua describes these arguments, and why the function cannot take them
+            if request.also:
+                # Run a pipeline as a script (EVALSHA), not as a function (FCALL). The server's function may come from
+                # an older release, which would ignore the keys and arguments added below and check only the first mark.
+                # claims.lua describes their layout.
                 script, digest = script or SCRIPTS["change"], request.digest
                 for resource, stamp in request.also:
                     other = Keys.of(prefix, resource)
@@ -372,9 +382,9 @@ class Query(Exchange[T]):
         return error if isinstance(error, ReceiverError) else read_failed(self, error)
 
     def _read_from_master(self, command: bytes) -> Steps[object]:
-        """Run ``command`` on the key, and raise `ReadOnlyServer` if a replica, which may lag, has responded.
+        """Run ``command`` on ``self.key``. Raise `ReadOnlyServer` if the server is a replica, whose data may be stale.
 
-        The role comes from HELLO, which needs no permission, unlike ROLE.
+        The server's role is read with HELLO, which every user may run, whereas ROLE needs an ACL permission.
         """
         response, server = yield from self._read_with_hello(command)
         if server.get(b"role") == b"replica" and not isinstance(response, Exception):

@@ -100,8 +100,9 @@ class RedisReceiver(Receiver):
     def check(self) -> Durability:
         """Check the configuration of the server, or of every master in a cluster, and return `durability`.
 
-        Raises `UnsafeStore` if a setting is unsafe or a cluster has floors, which it cannot enforce, and `StoreFailed`
-        if a server is unreachable.
+        Raises `StoreFailed` if a server is unreachable, and `UnsafeStore` if a setting is unsafe, unless
+        ``durability="asserted"`` skips that check. Also raises `UnsafeStore` if a store whose marks were retired has
+        been moved into a cluster: a cluster cannot enforce the floors (minimum tokens) that replace retired marks.
         """
         check = CheckServer()
         try:
@@ -206,19 +207,25 @@ class RedisHandle(Handle):
                 pipe.hincrby(handle.key("stats"), "writes", 1)
             body_set, writes = pipe.results
 
-        The commands are sent when the block exits; an exception discards them. Only the tokens of this handle and of
-        those in ``also`` are checked, whatever keys the commands change. Marks and the keys of unlisted resources are
-        not allowed. On a cluster, keys must be in the resource's hash slot, like those from `key`. Other keys, scripts,
-        scans, and blocking or administrative commands raise `ReceiverError` immediately.
+        The commands are sent when the block exits; an exception in the block discards them. Only the tokens of this
+        handle and of those in ``also`` are checked, even if the commands change a key that another lock guards.
 
-        If a command fails, the others are rolled back and `StoreFailed` names it. Keyspace notifications are not
-        withdrawn, and those of a large stream may come after those of later commands.
+        Commands may use any key except zkfence's own records, such as marks, and the ``<prefix>:{…}`` keys of resources
+        other than this one and those in ``also``. On a cluster, keys must also be in the resource's hash slot, like
+        those from `key`. Queuing a command with a forbidden key raises `ReceiverError` immediately, and so does queuing
+        a script, a scan, or a blocking or administrative command.
+
+        If a command fails, the others are rolled back and `StoreFailed` names the failed one. Subscribers still receive
+        the keyspace notifications of commands that were rolled back. Commands on a large stream may be run last, to
+        avoid copying the stream for a rollback, so their notifications can arrive out of order.
 
         :param also: the handles of other resources that the commands change, claimed through the same receiver. Nothing
-            is changed unless every resource accepts its token, and a rejection names its resource. The handles must
-            be all of grants or all of delegates, none of a read lock, and on a cluster in one hash slot.
-        :param undo_limit: how many bytes of whole keys the server may copy for a rollback. A pipeline that needs more
-            raises `StoreFailed`. Changing members of a large key does not copy it (``zkfence docs redis``).
+            is changed unless every resource accepts its token, and a rejection names the resource that caused it.
+            Either all the resources, including this one, must have been claimed with grants, or all with delegates.
+            A read lock's handle is not allowed. On a cluster, all the resources must be in one hash slot.
+        :param undo_limit: how many bytes the server may copy to prepare for a rollback. To be able to undo some
+            commands, such as ``DEL``, it first copies the whole key; changing members of a large key needs no copy
+            (``zkfence docs redis``). A pipeline that exceeds the limit raises `StoreFailed`.
         """
         return Pipeline(self._receiver._perform_timed, self._claims.including(also), self._encoder, undo_limit)
 
@@ -237,22 +244,25 @@ class RedisHandle(Handle):
 
             left = handle.run_script("return redis.call('DECRBY', KEYS[1], ARGV[1])", ["stock"], [3])
 
-        If the token is rejected, or `StoreFailed` is raised, the script did not start. If the script raises or returns
-        an error, ``redis.ResponseError`` is raised and its earlier writes remain: Redis does not roll back scripts.
-        The mark is written first, so ``SCRIPT KILL`` cannot stop the script and the ``no-writes`` flag is rejected.
+        If the token is rejected, or `StoreFailed` is raised, this call did not start the script. If the script raises
+        or returns an error, ``redis.ResponseError`` is raised and its earlier writes remain: Redis does not roll back
+        scripts. zkfence updates the mark in the same Lua call, before your code runs, so Redis treats every script as
+        one that writes: ``SCRIPT KILL`` cannot stop it, and the ``no-writes`` flag is rejected.
 
         :param script: the source, as for ``EVAL``, or the result of redis-py's ``register_script``. It must not access
             marks or call ``SELECT``, ``SWAPDB``, ``FLUSHDB`` or ``FLUSHALL``.
-        :param keys: the script's ``KEYS``. The same keys are allowed as in a `pipeline`. Undeclared keys are not
-            checked for belonging to another resource.
+        :param keys: the script's ``KEYS``. The same keys are allowed as in a `pipeline`, and a forbidden one raises
+            `ReceiverError` before anything is sent. Declare every key here. If the script passes an undeclared mark, or
+            another resource's key, to ``redis.call``, it fails only at that call, and its earlier writes remain.
         :param args: the script's ``ARGV``.
         :param also: the handles of other resources that the script changes, as in a `pipeline`. Without it, only this
             handle's token is checked.
         :param retry: the `OutcomeUnknown` that this handle raised for the same script, keys, arguments and ``also``.
-            The script runs only if the first attempt did not; otherwise its stored result or error is reported, or
-            `AlreadyApplied` if the result exceeded about 250 bytes. If the retry fails or is rejected, for example with
-            `OutOfOrder` after a later change, the outcome of the first attempt remains unknown. With ``also``, such a
-            retry raises `OutcomeUnknown` again.
+            The script runs only if the first attempt did not run it. Otherwise the first attempt's result is returned
+            or its error is raised; a result above about 250 bytes is not stored, so `AlreadyApplied` is raised instead.
+            If the retry is rejected or cannot be carried out, the first attempt may still have run. Without ``also``,
+            you then get the retry's own error, such as `OutOfOrder` if a later request of the grant has been accepted.
+            With ``also``, you get `OutcomeUnknown` again.
         """
         claims = self._claims.including(also)
         request = self._scripts.prepare(claims, script, keys, args)

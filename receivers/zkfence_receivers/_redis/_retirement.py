@@ -47,7 +47,11 @@ class ReadFloors(Query[dict[str, Token]]):
 
 
 class CheckNoClusterFloors(Query[None]):
-    """Fails if a store with floors was moved into a cluster, where the Lua code cannot read them."""
+    """Raises `UnsafeStore` if the server is a cluster node and the floors key exists.
+
+    That happens if a store was moved into a cluster after its marks were retired. A request's Lua code cannot read the
+    floors there, because they are in another hash slot, so it would accept stale writes to the retired resources.
+    """
 
     def __init__(self, prefix: str) -> None:
         super().__init__("", floors_key(prefix))

@@ -53,7 +53,11 @@ def arguments(request: Request) -> tuple[bytes, bytes, bytes]:
 
 
 def stamp_arguments(stamp: Stamp, digest: str) -> tuple[bytes, bytes]:
-    """Return a call's ``sender`` (token, lock and holder) and ``number`` (op and digest, or empty without an op)."""
+    """Encode a stamp as the ``sender`` and ``number`` arguments of a Lua call.
+
+    ``sender`` holds the token, lock and holder. ``number`` holds the request number (``stamp.op``) and ``digest``, and
+    is empty if the stamp has no request number.
+    """
     number = b"" if stamp.op is None else b"%d %b" % (stamp.op, digest.encode())
     return _sender(stamp.token, stamp.lock, stamp.holder), number
 
@@ -64,7 +68,8 @@ def _sender(token: int, lock: str, holder: str) -> bytes:
     return b"%d %d %d %b %b" % (token, len(lock_bytes), len(holder_bytes), lock_bytes, holder_bytes)
 
 
-ALSO: Final = b"also"  # starts a response that wraps the rejection by an additional resource; see claims.lua
+# If the n-th resource of ``also=`` rejects a pipeline or script, claims.lua responds with [ALSO, n, the rejection].
+ALSO: Final = b"also"
 _ADMITTED: Final = b"admitted"
 _WITH_REPLY: Final = frozenset({"read", "delete", "change"})  # actions that return a value when admitted
 _NOT_DONE: Final = frozenset(

@@ -4,5 +4,8 @@ from __future__ import annotations
 
 
 def escaped(text: str, *, keep: str = "") -> str:
-    """Escape unprintable characters except those in ``keep``, so that a name cannot fake a line or drive a terminal."""
+    """Replace unprintable characters, except those in ``keep``, with Python escape sequences.
+
+    Otherwise a name that contains a newline could forge a log line, and one with ANSI codes could control a terminal.
+    """
     return "".join(each if each.isprintable() or each in keep else repr(each)[1:-1] for each in text)

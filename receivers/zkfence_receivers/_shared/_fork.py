@@ -1,9 +1,10 @@
 """Fork hooks that stop a child process from using its parent's connections, locks and threads.
 
-`os.fork` runs them in the child immediately. A server that forks in C, as uWSGI does, skips Python's hooks, so code
-must also call `notice_fork` before it uses or closes anything that a hook resets.
+`os.fork` runs the hooks in the child immediately. A server that forks in C, as uWSGI does, bypasses that mechanism, so
+code must also call `notice_fork` before it uses or closes anything that a hook resets.
 
-A hook must be idempotent, because it runs again if a signal handler interrupts it, and must not call `notice_fork`.
+A hook must be idempotent: if a signal handler interrupts the hooks and raises or calls `notice_fork`, they all run
+again from the start. A hook must not call `notice_fork` itself, which would recurse endlessly.
 """
 
 from __future__ import annotations
@@ -20,10 +21,13 @@ class ForkAware(Protocol):
         """Drop inherited state in the forked child. Do not close connections, because the parent still uses them."""
 
 
-_pid = os.getpid()  # the process that the registered state belongs to
+# The process whose state is current: the one that imported this module, or the last to have run the hooks. If it
+# differs from os.getpid(), this process is a forked child that has not finished running them.
+_pid = os.getpid()
 _hooks: Final[list[Callable[[], None]]] = []
 _instances: Final[weakref.WeakSet[ForkAware]] = weakref.WeakSet()
-# One lock for each process id. A lock that another thread held during the fork would never be released in the child.
+# The lock that `notice_fork` holds while it runs the hooks, by process id. Each child creates a new one, because a
+# single shared lock would never be released in the child if another thread held it during the fork.
 _guards: Final[dict[int, threading.RLock]] = {}
 
 
@@ -35,7 +39,8 @@ def after_fork(hook: Callable[[], None]) -> None:
 
 def register_fork_hook(instance: ForkAware) -> None:
     """Call ``instance.reset_after_fork()`` in every forked child. Only a weak reference is kept."""
-    # Handle an unnoticed fork first. If its hooks ran later, they would reset this instance, which is not inherited.
+    # If this process was forked in C and the hooks have not run yet, run them before adding the instance. Otherwise a
+    # later `notice_fork` would reset it too, although it was created in this process and has no inherited state.
     notice_fork()
     _instances.add(instance)
 
@@ -48,7 +53,9 @@ def notice_fork() -> None:
     with _guards.setdefault(pid, threading.RLock()):
         if _pid != pid:
             for hook in (*_hooks, *(instance.reset_after_fork for instance in _instances)):
-                if _pid != pid:  # a finalizer or a signal handler may have made a nested call, which ran them all
+                # Check again before each hook. A finalizer or a signal handler in this thread may have called
+                # `notice_fork` in the meantime, and that nested call has already run all the hooks.
+                if _pid != pid:
                     hook()
             _pid = pid
         _guards.clear()

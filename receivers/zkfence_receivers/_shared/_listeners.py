@@ -109,7 +109,9 @@ def _restart_after_fork() -> None:
     global _listeners_lock
     _listeners_lock = threading.Lock()
     for listener in listeners:
-        with suppress(RuntimeError):  # no thread is available, for example at exit
+        # Starting a thread raises RuntimeError at the system's thread limit, or during interpreter shutdown, where
+        # `_stop_all` can trigger this hook. Leave the listener stopped, so that the remaining fork hooks still run.
+        with suppress(RuntimeError):
             listener.start()
 
 

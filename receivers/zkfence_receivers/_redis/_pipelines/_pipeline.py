@@ -95,9 +95,12 @@ class Pipeline(PipelineBase):
     def resend(self) -> list[Any]:
         """Retry after `OutcomeUnknown` and return the results. The pipeline is applied at most once.
 
-        Raises `OutOfOrder` if a later request of the grant has been accepted, and `AlreadyApplied` if the first attempt
-        succeeded but its results exceeded 256 bytes. After any other error, the outcome of the first attempt remains
-        unknown. With ``also``, a retry that fails or is rejected therefore raises `OutcomeUnknown` again.
+        Raises `AlreadyApplied` if the first attempt succeeded but its results were not stored, because they exceeded
+        256 bytes.
+
+        If the retry is rejected or cannot be carried out, the first attempt may still have been applied. On one
+        resource, you get the retry's own error, such as `OutOfOrder` if a later request of the grant has been accepted.
+        On several (``also=``), you get `OutcomeUnknown` again.
         """
         request = self._previous_request()
         with self._claims.retrying(request.stamps), self._claims.turn():
