@@ -34,9 +34,9 @@ def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = F
 def trial_block(receiver: Receiver, block: Callable[[Sequence[BlockRequest]], AbstractContextManager[object]]) -> None:
     """Claim a new resource in an SQL transaction, and roll it back. Listeners are not notified.
 
-    The check must leave no row. A dump of another database would contain the same test mark, and restoring it into this
-    one would then hit a duplicate key and skip all marks. The random name keeps concurrent checks from waiting for each
-    other.
+    The rollback leaves no test mark behind, so an unused store stays empty and a dump can be restored into it. (A
+    committed mark under a fixed name could also be in the dump, and the duplicate key would abort the statement that
+    loads all marks.) The name is random so that concurrent checks do not wait for the same row.
     """
     request = BlockRequest(f"{RESOURCE}-{os.urandom(8).hex()}", Action.CHANGE, Stamp(Token(1), LOCK), b"", False)
     with suppress(_RolledBack, StaleToken), block([request]):
@@ -49,8 +49,10 @@ class _RolledBack(Exception):
 
 
 def _read_unclaimed(receiver: Receiver) -> None:
-    """Read a resource that has no mark.
+    """Read a resource that has no mark, to test the permissions that a worker's first claim of a resource needs.
 
-    That needs permissions that a claim may not need, such as s3:ListBucket, or access to the floors in Redis.
+    The claim in `trial_claim` would miss them, because its resource has a mark from the second check on. For example,
+    S3 reports that an object does not exist only to a user with s3:ListBucket, and a claim in Redis reads the key that
+    holds the floors only if the resource has no mark.
     """
     receiver.perform(Request(f"{RESOURCE}-unclaimed", Action.READ, Stamp(Token(1), LOCK, mode=Mode.READ)))

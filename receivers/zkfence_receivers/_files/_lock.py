@@ -75,8 +75,9 @@ class Locks(Generic[T]):
 
         The lock is always released on exit, even if a signal handler raises before the acquisition is recorded.
         """
-        # A forked child must reopen the lock files, because flock does not exclude processes that share an inherited
-        # descriptor.
+        # If this is a forked child that still has its parent's lock files open, `notice_fork` closes them (through
+        # `reset_after_fork`), so that they are reopened below. Processes that share an inherited descriptor also share
+        # its flock, so parent and child could otherwise both hold the lock.
         notice_fork()
         file, acquired = self._files.get(name) or self._new_file(name, resource), False
         try:

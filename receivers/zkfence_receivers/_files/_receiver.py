@@ -277,17 +277,20 @@ class FileReceiver(VersionedReceiver):
         return [stem for stem in stems_with(self._root, ".mark") if stem != "+store"]
 
     def _prepare_adoption(self, stored_name: str) -> tuple[str, Mark] | None:
-        """Prepare a resource for `zkfence receiver recover`, if its data file has lost its extended attribute.
+        """Prepare a resource for ``zkfence receiver recover``, if its data file has lost its extended attribute.
 
-        Return the resource's name and mark in that case, and ``None`` otherwise. Raises if the resource is damaged.
+        ``stored_name`` is an encoded name from `_marked_names`. If the attribute is lost, update the mark and return
+        the resource's name and the mark, so that the caller can acquire the resource's lock and call `adopt`. Otherwise
+        return ``None``. Raises a `ReceiverError`, such as `MarkCorrupt`, if the resource's files cannot be read.
         """
         resource = resource_at(self._root, stored_name)
         with translated(resource), self._locks.hold(FileNames.of(resource).lock, resource) as lock:
             files = current_state(lock, kind_of(self._root, resource), self._root, resource)
             if not (isinstance(files, ResourceFiles) and files.data is DataStatus.FOREIGN and files.mark):
                 return None
-            # Readers are compared with the token of the last write, which only the lost attribute recorded. Assume that
-            # the last holder wrote, so that older readers stay rejected.
+            # A reader is rejected if its token is below ``written``, the token of the last write. That value may have
+            # been recorded only in the lost attribute. Assume the highest possible one, the mark's own token, so that
+            # every reader that was rejected before is still rejected.
             lock.begin_change()
             files.claim(replace(files.mark, written=files.mark.token))
             lock.end_change(files.revision, files)

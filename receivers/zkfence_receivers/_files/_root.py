@@ -62,8 +62,10 @@ class Root:
     def open(cls, path: Path, *, file_mode: int, timeout: float, xattrs: bool, recovering: bool = False) -> Self:
         """Open or create a store. Raises `UnsafeStore`, or `StoreBusy` if another process keeps it locked.
 
-        A store that keeps marks in extended attributes also has one on its own metadata file, and is rejected if a copy
-        has lost it. ``recovering`` restores that attribute. Data files without theirs still raise `Unfenced`.
+        A store that records marks in extended attributes also sets an attribute on ``.zkfence/+store.mark``. If that
+        attribute is missing, the store was copied or restored without attributes, and opening it raises `UnsafeStore`.
+        With ``recovering``, that one attribute is set again instead. A data file that has lost its own attribute still
+        raises `Unfenced` until `Receiver.adopt` is called for it.
         """
         with _opening(path) as opened:
             data = opened.enter_context(closing(_open_data(path, directory_mode(file_mode))))
@@ -140,9 +142,10 @@ def _opening(path: Path) -> Iterator[ExitStack]:
 
 
 def _read_keeping(meta: Directory, xattrs: bool, *, recovering: bool = False) -> Keeping | None:
-    """Return where the store keeps write records, or ``None`` if the store is new.
+    """Return whether the store uses extended attributes or sidecar files, or ``None`` if the store is new.
 
-    This writes nothing unless it is ``recovering``, so that an existing store can be opened on a full disk.
+    An existing store must open even on a full disk, so this normally only reads. The exception is ``recovering``: if
+    the store's metadata file has lost its extended attribute, the file is then rewritten with the attribute.
     """
     raw = meta.read(_STORE.mark)
     if raw is None:

@@ -10,9 +10,11 @@ from ..words import CLAIMS, Action, OutcomeUnknown, ReceiverError, StoreFailed
 
 
 class NoResponse(Exception):
-    """The gateway did not respond, so the request may have been applied.
+    """No response arrived from the gateway, so the request may or may not have been applied.
 
-    ``retryable`` is set if the connection to the gateway broke, be it the client's or a proxy's.
+    ``retryable`` is true if the client's connection broke, or if a proxy responded with 502 or 504 because it got no
+    response from the gateway. It is false in all other cases, such as the client's own read timeout. It does not mean
+    that a retry is safe: `HttpReceiver.perform` decides that from the request.
     """
 
     def __init__(self, reason: str, *, retryable: bool = False) -> None:

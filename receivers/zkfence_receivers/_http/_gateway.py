@@ -176,7 +176,8 @@ class _Endpoints:
 
     def _authorize(self, incoming: requests.Request) -> None:
         given = incoming.headers.get("Authorization", "").encode("latin-1")
-        given = given[:7].capitalize() + given[7:]  # "Bearer " is case-insensitive, unlike the key
+        # HTTP's scheme name ("Bearer ", 7 bytes) is case-insensitive, so normalize it. The key must match exactly.
+        given = given[:7].capitalize() + given[7:]
         if self._authorization is not None and not hmac.compare_digest(given, self._authorization().encode()):
             raise HTTPException(401, "the gateway key is missing or wrong", {"WWW-Authenticate": "Bearer"})
 

@@ -1,8 +1,9 @@
 """Lingering close (RFC 9112, section 9.6), for responses that are sent before the request's body was read.
 
 Closing a socket with unread data resets the connection. A proxy that is still uploading then misses the response, and
-counts the gateway as failed. So the response is sent immediately, but is completed, which lets the server close the
-socket, only after the client has finished its upload or disconnected.
+counts the gateway as failed. The ASGI server may close the socket as soon as the application marks the response as
+complete. This middleware therefore sends the whole response immediately, but marks it as complete only after the client
+has finished its upload or disconnected, or one of the limits below is reached.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from ._wire import MAX_BYTES
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-# A request with a wrong key is also rejected before its body is read, so any client can cause a lingering close. Bytes,
-# time and connections are therefore all limited. A proxy needs only a few milliseconds, because it disconnects when it
-# sees the response.
+# A request with a wrong key is rejected before its body is read, so even an unauthenticated client can make the gateway
+# linger. To bound that cost, the gateway discards at most about `MAX_BYTES` per request, waits at most `_TIMEOUT`, and
+# lingers on at most `_MAX_CONNECTIONS` at a time. The timeout is ample for a proxy, which disconnects within
+# milliseconds of receiving the response.
 _TIMEOUT: Final = 5.0  # seconds
 _MAX_CONNECTIONS: Final = 128
 
@@ -41,9 +43,10 @@ class LingeringClose:
             return message
 
         async def respond(message: Message) -> None:
-            # If the connection stays open, the HTTP server discards the rest of the body itself, without any limit, so
-            # close it. The exception is 413 (body too large): that client has passed the key check, and may not read
-            # the response until it has sent everything.
+            # Send "Connection: close". On a connection that stays open, the ASGI server would itself discard the rest
+            # of the body, without any limit on size or time. For 413 (body too large), that is what we want: the client
+            # has passed the key check, and it might read the response only after it has sent the whole body, so cutting
+            # it off would hide the error from it.
             if unread and message["type"] == "http.response.start" and message["status"] != 413:
                 message = {**message, "headers": [*message["headers"], (b"connection", b"close")]}
             elif unread and message["type"] == "http.response.body" and self._lingering < _MAX_CONNECTIONS:

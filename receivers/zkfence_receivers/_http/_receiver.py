@@ -38,21 +38,28 @@ from ._wire import (
 )
 
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE})
-_SMALL_BODY: Final = 8192  # bytes that a proxy forwards in one piece, together with the headers
+# A body of up to this many bytes is sent as POST without probing first (see `HttpReceiver._accepts_large_post`). A
+# proxy forwards it in one piece with the headers, so the upload is finished before an old gateway can reject it.
+_SMALL_BODY: Final = 8192
 _PROBE_TIMEOUT: Final = 1.0  # seconds
-_PROBES: Final = 8  # enough to reach each gateway behind one address, if a proxy takes them in turn
+# The maximum number of probes for an old gateway. Several gateways may share one address behind a round-robin proxy, so
+# that each probe reaches only one of them.
+_PROBES: Final = 8
 
 
 class HttpReceiver(Receiver):
     """A client for the store behind a `gateway`, with the same guarantees and errors as the store itself.
 
-    ``url`` is the gateway's base URL, and ``key`` its secret, if it requires one, or a function that returns the
-    current secret. Pass an SSL context as ``tls`` for a private CA or a client certificate. ``timeout`` is the connect
-    and read timeout, in seconds or as a duration such as ``"30s"``.
+    ``url`` is the gateway's base URL. ``key`` is the gateway's secret, or a function that returns the current secret;
+    omit it if the gateway requires none. Pass an SSL context as ``tls`` for a private CA or a client certificate.
+    ``timeout`` is the connect and read timeout, in seconds or as a duration such as ``"30s"``.
 
-    If the connection is lost, or a proxy responds with 502 or 504, a write with a numbered stamp (as handles send) is
-    retried once and applied at most once. Marks cannot be reset through a gateway: run ``zkfence receiver
-    reset-mark`` on the store.
+    If the connection is lost, or a proxy responds with 502 or 504, the request is retried once. A write or delete is
+    retried only if its stamp has a request number (``op``), by which the store recognizes a duplicate and applies the
+    change at most once. A grant's stamps have one, but a delegate's do not, so a delegate's change raises
+    `OutcomeUnknown` instead.
+
+    Marks cannot be reset through a gateway: run ``zkfence receiver reset-mark`` on the store.
     """
 
     def __init__(
@@ -73,7 +80,8 @@ class HttpReceiver(Receiver):
         limit = None if timeout is None else seconds(timeout, "timeout")
         self._timeout = urllib3.Timeout(connect=limit, read=limit)
         self._max_bytes = super()._stream_limit()
-        self._all_upgraded = False  # whether every gateway at this address seems to accept changes as POST
+        # True once the probes of `_accepts_large_post` have found no gateway of 0.4.0 or earlier at this address.
+        self._all_upgraded = False
         self._connect()
 
     def _stream_limit(self) -> int:
@@ -123,8 +131,9 @@ class HttpReceiver(Receiver):
             try:
                 return self._attempt(request)
             except NoResponse as error:
-                # Probe again before the next large write (see `_accepts_large_post`). The gateways may have been
-                # downgraded to 0.4.0 or earlier, and a proxy reports their rejection of a large POST as 502.
+                # Make the next large write probe the gateways again (see `_accepts_large_post`). This failure may mean
+                # that one was downgraded to 0.4.0 or earlier: such a gateway rejects a large POST in mid-upload, which
+                # a proxy reports as 502.
                 self._all_upgraded = False
                 if lost is not None or not (error.retryable and numbered):
                     raise request_failed(request, error) from error
@@ -175,11 +184,12 @@ class HttpReceiver(Receiver):
         return reply
 
     def _accepts_large_post(self) -> bool:
-        """Return whether all gateways at this address seem to accept changes as POST.
+        """Return whether all gateways at this address seem to accept writes and deletes as POST.
 
-        A gateway of 0.4.0 or earlier rejects such a POST without reading its body. With a large body, a proxy that is
-        still uploading would report that as 502, and take the gateway out of service. So probe with a GET of the route
-        for deletes, which changes nothing: old gateways respond with 404, and new ones with 405.
+        A gateway of 0.4.0 or earlier rejects such a POST without reading its body. If the body is large, a proxy is
+        still uploading when the connection is reset, so it responds with 502 and takes the gateway out of service. To
+        avoid that, probe first with ``GET /data/delete``, which changes nothing. Old gateways lack that route and
+        respond with 404; new ones allow only POST on it and respond with 405. Only a true result is cached.
         """
         if not self._all_upgraded:
             self._all_upgraded = not any(self._reaches_old_gateway() for _ in range(_PROBES))

@@ -48,7 +48,8 @@ METHODS: Final = {
     Action.CLAIM: ("POST", "/claim"),
     Action.ADOPT: ("POST", "/adopt"),
 }
-# The only routes for changes on a gateway of 0.4.0 or earlier.
+# Gateways of 0.4.0 or earlier accept writes and deletes only on these routes, so the client falls back to them. Newer
+# gateways serve them too, for old clients.
 OLD_METHODS: Final = {Action.WRITE: ("PUT", "/data"), Action.DELETE: ("DELETE", "/data")}
 MAX_BYTES: Final = 64 * 2**20  # default limit for a request body
 MARK: Final = "/mark"

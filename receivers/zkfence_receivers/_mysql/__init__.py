@@ -7,13 +7,13 @@
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
 - ``_block_connection``: the connection object of one block.
 - ``_commit_watch``: detects statements in a block that may have committed the transaction.
-- ``_begin_block``: admits a block and locks its marks.
+- ``_begin_block``: starts a block's transaction, locks the marks and checks the tokens.
 - ``_orm_connection``: runs a block on a SQLAlchemy or Django connection.
-- ``_routines``: the stored procedures, which fence any client and guard protected tables.
+- ``_routines``: the stored procedures that check tokens for other SQL clients and for the triggers of protected tables.
 - ``_protected_tables``: creates, removes and lists the triggers of protected tables.
 - ``_definers``: verifies the account that routines and triggers run as.
-- ``_upgrade``: installs and upgrades the routines, and detects lost tables.
-- ``_maintenance``: takes exclusive locks without stalling workers.
+- ``_upgrade``: installs and upgrades the routines, and detects that one of the receiver's tables was dropped.
+- ``_maintenance``: runs statements such as DDL with short lock waits, so that workers do not queue behind them.
 - ``_tables``, ``_outbox_table``: tables and SQL statements.
 - ``_floors``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.

@@ -9,15 +9,20 @@ from typing import Any, Final, Self
 
 from .._sql._after_commit import used_after_block
 
-_LOCAL: Final = frozenset({"escape", "literal", "fileno", "thread_id"})  # these send nothing
-# The methods that still succeed after the block, and what they return then. They send nothing. When a mysqlclient
-# cursor closes, it calls next_result() until that returns -1.
+# Driver methods that send nothing to the server, and therefore need no check that the block is still open.
+_LOCAL: Final = frozenset({"escape", "literal", "fileno", "thread_id"})
+# Methods that clean-up code may call after the block has ended. Instead of raising, they then return the value given
+# here, without calling the driver. next_result() is included because a mysqlclient cursor that is being closed calls it
+# until it returns -1 (no more results).
 _CLEANUP: Final = {"close": None, "commit": None, "rollback": None, "next_result": -1}
 
 
 class BlockConnection:
-    """Stands in for a driver's connection, also in ``isinstance``. Without it, a thread that outlives its block would
-    write into the transaction of whichever block reuses the connection.
+    """A proxy for the driver's connection that rejects calls once its ``transaction()`` block has ended.
+
+    The real connection returns to the pool after the block. If user code held it directly, a thread that outlives the
+    block could write into the transaction of the next block that borrows it. The proxy passes ``isinstance`` checks for
+    the driver's connection class.
     """
 
     def __init__(self, connection: Any, traced: Any) -> None:

@@ -21,7 +21,9 @@ _CANNOT_COMMIT: Final = re.compile(
 class CommitWatch:
     def __init__(self) -> None:
         self.may_have_committed = False
-        self.is_idle = False  # the user's block is open, and not waiting for the server
+        # True while the user's block is open but none of its statements is running. `ConnectionLimit` uses this to
+        # distinguish blocks that may be waiting for a thread from blocks that are waiting for the server.
+        self.is_idle = False
 
     @contextlib.contextmanager
     def watching(self, connection: Any) -> Iterator[None]:

@@ -32,7 +32,8 @@ Connect: TypeAlias = "Callable[[], Any]"  # may also return a mysqlclient connec
 T = TypeVar("T")
 
 DEFAULT_ISOLATION: Final = "REPEATABLE READ"  # also the server's default
-# Seconds after which a connection is replaced, because its address may lead to another server after a switchover.
+# Seconds after which the pool replaces a connection. After a switchover, the configured address leads to the new
+# primary, but an open connection stays with the old server.
 LIFETIME: Final = 300.0
 # Selects the database, the engine of the marks' table, the server's identity and the session's role. The role is
 # formatted for SET ROLE, and is empty on MySQL 5.7, which has no roles. Only MySQL 8 and later execute the comment
@@ -40,7 +41,7 @@ LIFETIME: Final = 300.0
 _DESCRIBE: Final = f"""
 SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s),
     {SERVER}, CONCAT('' /*!80000 , CURRENT_ROLE() */
-    /*M! , COALESCE(CONCAT('`', REPLACE(CURRENT_ROLE(), '`', '``'), '`'), 'NONE') */)"""  # noqa: S608  # constants
+    /*M! , COALESCE(CONCAT('`', REPLACE(CURRENT_ROLE(), '`', '``'), '`'), 'NONE') */)"""  # noqa: S608  # no user input
 
 _in_use: Final[WeakSet[Connection]] = WeakSet()
 # Sessions inherited through fork. Keeping them here prevents mysqlclient from closing the parent's connections.
@@ -61,10 +62,13 @@ class MySQLSession:
         self._settings = settings
         self.for_users = for_users
         self._connection: Connection | None = None
-        self.traced: Any = None  # the connection as its factory returned it, which may be a tracer's proxy
+        # The connection as the factory returned it. A tracing library such as OpenTelemetry may have wrapped it in a
+        # proxy, which `_connection` omits. A block's cursors are created from this one, so that its SQL is traced.
+        self.traced: Any = None
         self.named_locks: list[str] | None = None
         self.watch = CommitWatch()
-        self.server = ""  # the identity (`SERVER`) of the server that runs this connection's transactions
+        # The host name, port and server id (`SERVER`) of the server that runs this connection's transactions.
+        self.server = ""
         self.opened = 0.0
         self._role = ""
 
@@ -77,10 +81,12 @@ class MySQLSession:
         return self.start(lambda: self.run(statement, *parameters))
 
     def read_row(self, resource: str, statement: str) -> tuple[Any, ...]:
-        """Return the only row of a query about ``resource``, as the primary has it.
+        """Run a one-row query with ``resource`` as its parameter, and return the row as read from the primary.
 
-        A proxy can send any single statement to a replica. The query therefore gets a condition that holds only on the
-        writable server that runs this session's transactions. If it returns no row, it is repeated in a transaction.
+        A proxy may route a statement outside a transaction to a replica, whose data can be outdated. To detect that
+        without extra round trips, this appends a WHERE clause that is true only on the server that runs this session's
+        transactions, and only while that server is writable. If no row comes back, the query is repeated without the
+        clause in a transaction, which proxies route to the primary.
         """
 
         def verified() -> tuple[Any, ...] | None:
@@ -91,7 +97,10 @@ class MySQLSession:
         return self.start(verified) or self.run_on_primary(resource, statement, key)[0]
 
     def run_on_primary(self, resource: str, statement: str, *parameters: object) -> Sequence[tuple[Any, ...]]:
-        """Run and commit a statement, and return its rows. Raises `UnsafeStore` if the server may be a replica."""
+        """Run a statement in a transaction, which proxies route to the primary. Commit it and return its rows.
+
+        Raises `UnsafeStore` if the server has ``read_only`` on, because it may then be a replica with outdated data.
+        """
         not_read_only, _ = self.begin_on_primary()
         if not not_read_only:
             raise read_only(resource, "read_only is on")
@@ -100,7 +109,11 @@ class MySQLSession:
         return rows
 
     def begin_on_primary(self) -> list[bool]:
-        """Begin a transaction, which proxies route to the primary, and evaluate `MySQLSettings.writable` there."""
+        """Begin a transaction, which proxies route to the primary, and return whether that server is writable.
+
+        The result has one value for each of the two conditions in `MySQLSettings.writable`. If either is false, this
+        reconnects once and returns the values from the new connection. The transaction is left open in both cases.
+        """
 
         def begin() -> list[bool]:
             query = f"SELECT {SERVER}, {', '.join(self._settings.writable)}"
@@ -109,8 +122,10 @@ class MySQLSession:
             return [each == "1" for each in found]
 
         if not all(writable := self.start(begin)):
-            self._open()  # the address may lead to a new primary by now
-            # A session keeps the read-only default that it started with, so make the pool treat this one as expired.
+            self._open()  # after a switchover, a new connection to the same address reaches the new primary
+            # A new connection copies the server's global transaction_read_only, which may still be on, and stays
+            # read-only after an operator turns it off. Mark this one as expired, so that the pool reconnects before the
+            # next request.
             writable, self.opened = begin(), -math.inf
         return writable
 
@@ -147,7 +162,8 @@ class MySQLSession:
 
     def _execute(self, statement: str, parameters: tuple[object, ...] | None = None) -> Cursor:
         connection: Any = self.connection
-        # Use the driver's plain cursor, even if the user configured another class, such as DictCursor.
+        # The receiver expects rows as tuples, so use the driver's plain cursor. connection.cursor() would return the
+        # class that the user configured, such as DictCursor.
         is_pymysql = isinstance(connection, pymysql.connections.Connection)
         cursor: Cursor = Cursor(connection) if is_pymysql else sys.modules["MySQLdb.cursors"].Cursor(connection)
         try:
@@ -194,13 +210,18 @@ class MySQLSession:
         return f"GET_LOCK('{name}', {timeout})"
 
     def release(self, *first: str) -> None:
-        """Run the statements in ``first``, then release the block's named locks, and reset its variable and role."""
+        """Run the statements in ``first``, then undo the session state that outlasts a block's transaction.
+
+        That releases the block's named locks, clears ``@zkfence_fenced`` (the claims that the triggers of protected
+        tables check), and restores the role that the connection had when it was opened.
+        """
         if self.named_locks is None:
             self.run_all(*first)
             return
         releases = "".join([f", @zkfence_unused = RELEASE_LOCK('{name}')" for name in self.named_locks])
-        # The block's SQL may have run SET ROLE. `CommitWatch` flags every statement other than plain queries and data
-        # changes, which cannot change the role, so the role needs a reset only if that flag is set.
+        # The block's SQL may have run SET ROLE. `CommitWatch` sets may_have_committed for every statement that is not
+        # on its list of harmless ones (SELECT, INSERT and so on), and SET ROLE is not on it. So if the flag is false,
+        # the role is unchanged.
         role = [f"SET ROLE {self._role}"] if self._role and self.watch.may_have_committed else []
         self.run_all(*first, f"SET @zkfence_fenced = NULL{releases}", *role)
         self.named_locks = None
@@ -215,7 +236,8 @@ class MySQLSession:
         try:
             self._execute("COMMIT")
         except pymysql.Error as error:
-            if is_retryable(error) or is_unusable_server(error):  # the server has rolled back
+            # After a conflict or a read-only error, the server has rolled back, so the outcome is not uncertain.
+            if is_retryable(error) or is_unusable_server(error):
                 raise
             raise ConnectionLost(error) from error
 
@@ -265,7 +287,8 @@ class MySQLSession:
             raise TypeError("the connection factory must open a new connection each time")
         _in_use.add(connection)
         connection.autocommit(True)
-        # Read the settings in a transaction, because a proxy may send a single query to a replica.
+        # Read the primary's settings. Proxies route a transaction to the primary, but may send a query outside a
+        # transaction to a replica.
         self.run("START TRANSACTION")
         found = self.run(VARIABLES).fetchall()
         self._settings.variables = {text_of(name): text_of(value) for name, value in found}
@@ -314,7 +337,9 @@ class MySQLSessionPool:
         self.limit = limit
         self._idle: list[MySQLSession] = []
         self._closed = False
-        self._discarded = -math.inf  # connections that were opened before this time are not reused
+        # When a request last found the server read-only or unsafe. Connections opened up to then are replaced before
+        # their next use, because they may all lead to a former primary.
+        self._discarded = -math.inf
         self.reset_after_fork()
         register_fork_hook(self)
 
@@ -339,7 +364,8 @@ class MySQLSessionPool:
                     if session.for_users != for_users:
                         session.convert(for_users=for_users)
                     if not slot.is_extra or session.try_connect():
-                        # This is the last iteration, so `session` is not rebound under the lambda.
+                        # Ruff's B023 warns that the loop could rebind `session` before the lambda is called. It cannot,
+                        # because this branch always returns or raises.
                         slot.is_idle = lambda: session.watch.is_idle  # noqa: B023
                         yield session
                         usable = True

@@ -1,10 +1,13 @@
 """Verifies the definer: the account that created a routine or trigger, and with whose privileges it runs for workers.
 
-Privileges that the definer has through a role may not count: MariaDB applies none of a definer's roles, and MySQL only
-those that a login activates. But if the caller is the definer, MariaDB keeps the session's role. This has two
-consequences. A trial call by the definer can succeed although every worker's call would fail, so the probes here switch
-roles instead. And an account whose privileges come from a role does work as a definer, as long as no other account
-writes.
+When another account calls a routine, privileges that the definer has only through a role may not apply. MariaDB
+activates none of the definer's roles, and MySQL only those that are activated automatically at login. However, when the
+definer itself is the caller, MariaDB keeps the session's current role active. This has two consequences.
+
+First, a trial call by the definer can succeed although every other account's call would fail. So `lacking` does not
+call the routines: it activates only the roles that would apply for another caller, and tests each privilege directly.
+
+Second, an account whose privileges come from a role does work as a definer, as long as no other account writes.
 """
 
 from __future__ import annotations
@@ -39,9 +42,10 @@ _PROBES: Final = {
     "UPDATE": "UPDATE {} SET zkfence_missing = 0",
     "EXECUTE": "CALL {}()",
 }
-# Selects whether this MariaDB user has a role but no direct grant of TRIGGER. This reads the catalog, because only DDL
-# could probe that privilege. A user without a role needs no test: CREATE TRIGGER itself fails if the privilege is
-# missing.
+# Selects true if this MariaDB user has an active role but no direct grant of TRIGGER, so that it can have the privilege
+# only through the role. It is always false on MySQL, which skips /*M! */. Unlike `_PROBES`, this reads the catalog,
+# because only DDL statements require TRIGGER. A user without a role needs no test: if that user lacks the privilege,
+# CREATE TRIGGER itself fails.
 _TRIGGER_IS_FROM_ROLE: Final = """
 SELECT FALSE /*M! OR CURRENT_ROLE() IS NOT NULL AND NOT EXISTS (SELECT 1 FROM (
     SELECT grantee, privilege_type FROM information_schema.user_privileges
@@ -59,7 +63,9 @@ _FIRE_TRIGGERS: Final = ENSURE_ROW.replace("(%s)", ", ".join(["(CONCAT('zkfence-
 def lacking(session: MySQLSession, table: str, needs: Mapping[str, Sequence[str]]) -> list[str]:
     """Return the privileges that this user would lack as the definer of triggers on ``table``. Closes the session.
 
-    ``needs`` maps privileges to the quoted names of tables or procedures.
+    ``needs`` maps each privilege that the triggers use, such as SELECT, to the tables or procedures on which they use
+    it. These names are inserted into SQL as they are, so the caller must quote them if necessary. TRIGGER on ``table``
+    is checked in addition.
     """
     found = ["TRIGGER"] if int(session.run(_TRIGGER_IS_FROM_ROLE, table.encode()).fetchall()[0][0]) else []
     # SET ROLE changes the session's privileges, so close it afterwards instead of letting a request reuse it.
@@ -71,8 +77,10 @@ def lacking(session: MySQLSession, table: str, needs: Mapping[str, Sequence[str]
 def lacking_for_routines(session: MySQLSession, *, creating: bool = False) -> list[str]:
     """Return the privileges that this user would lack as the definer of the routines. Closes the session.
 
-    ``creating`` means that the user is about to create ``zkfence_check_floor``. The server then grants EXECUTE on it
-    automatically, but only if the user does not already have that privilege, for example through a role.
+    ``creating`` means that the user is about to create ``zkfence_check_floor``. The server grants a procedure's creator
+    EXECUTE on it directly, unless the creator can already execute it. So if EXECUTE is denied now, it will be granted,
+    and is not reported. If it is allowed now, possibly only through a role, no grant will follow, and it is tested like
+    the other privileges.
     """
     will_be_granted = creating and _is_denied(session, "EXECUTE", "zkfence_check_floor")
     return lacking(session, TABLE, _NEEDS | ({} if will_be_granted else {"EXECUTE": ["zkfence_check_floor"]}))
@@ -90,15 +98,20 @@ def is_definer(session: MySQLSession) -> bool:
 
 
 def lacking_as_definer(session: MySQLSession) -> list[str]:
-    """If this user is the routines' definer, return the privileges that it lacks as such (`lacking_for_routines`).
+    """If this user is the routines' definer, return the result of `lacking_for_routines`, and otherwise an empty list.
 
-    If any are lacking, the writes of all other users fail. This user's own may still succeed, through its role.
+    If the list is not empty, the routines fail when any other user's write runs them. This user's own writes may still
+    succeed, because MariaDB keeps the session's role active when the caller is the definer. May close the session.
     """
     return lacking_for_routines(session) if is_definer(session) else []
 
 
 def check_definers(session: MySQLSession) -> None:
-    """Raise `StoreFailed` if the triggers or routines are denied access. The caller's own privileges do not matter."""
+    """Raise `StoreFailed` if the definer of the triggers or routines no longer exists or lacks a privilege.
+
+    This runs the triggers and routines in transactions that are rolled back. Other errors from the server are ignored,
+    such as a routine that is not installed, or a privilege that the calling user lacks.
+    """
     caller = text_of(session.run("SELECT CURRENT_USER()").fetchall()[0][0]).rpartition("@")[0]
     for probe in (_FIRE_TRIGGERS, "CALL zkfence_end()", CALL_GUARD):
         try:
@@ -106,7 +119,8 @@ def check_definers(session: MySQLSession) -> None:
             session.run(probe)
         except pymysql.Error as error:
             # 1449 means that the definer's account does not exist. To most users, MariaDB reports that as 1045 (access
-            # denied). Any other denial counts only if its message names an account other than the caller.
+            # denied). The errors in `DENIED` can concern either the caller or the definer, and their message names the
+            # account. If that is not the caller, it is the definer.
             if code_of(error) in (1045, 1449) or (code_of(error) in DENIED and f"'{caller}'@" not in error.args[1]):
                 raise StoreFailed("", f"the routines or triggers cannot run. {DEFINER} ({error})") from error
         session.run("ROLLBACK")

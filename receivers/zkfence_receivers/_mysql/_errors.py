@@ -55,7 +55,11 @@ def is_lock_timeout(error: Exception) -> bool:
 
 
 def is_unusable_server(error: Exception) -> bool:
-    """Return whether the server is read-only or unsafe, so that its address may soon lead to another one."""
+    """Return whether ``error`` shows that the server is read-only or otherwise unsafe to use (`UnsafeStore`).
+
+    Callers then discard their connections. The server may be a former primary, and after a switchover only a new
+    connection reaches its successor.
+    """
     cause = driver_error(error)
     return isinstance(error, UnsafeStore) or (cause is not None and code_of(cause) in _READ_ONLY)
 

@@ -34,7 +34,9 @@ CREATE TABLE IF NOT EXISTS zkfence_floors (
     prefix varbinary(512) NOT NULL PRIMARY KEY,
     token  bigint NOT NULL
 ) ENGINE = InnoDB"""
-# Counts deleted marks, so that ``zkfence_fence`` can tell whether a snapshot is older than a retirement.
+# Counts deleted marks. For a resource without a mark, ``zkfence_fence`` compares the latest count with the count in the
+# caller's transaction snapshot. If they differ, the resource's mark may have been retired since the snapshot, which
+# could then lack the previous holder's writes, so the call fails.
 _RETIREMENTS: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_retirements (id tinyint PRIMARY KEY, marks bigint NOT NULL) ENGINE = InnoDB"""
 # The caller has locked the resource's row, so any retirement of an earlier mark has committed, and so has its floor. A
@@ -57,12 +59,14 @@ BEGIN
         SET mark = REPLACE(mark, CONCAT('"written":', 'null'), CONCAT('"written":"', lowest - 1, '"'));
     END IF;
 END"""
-# A claim inserts an empty row and then updates it. Only a transaction() block inserts a complete mark, and that mark
-# already records a write, so the insert trigger does not need to change it.
+# Both triggers pass a resource's first mark to zkfence_check_floor, which rejects a token below the floor, and fills in
+# the mark's "written" token if that is null. A claim inserts a row without a mark and then updates it, so it fires the
+# update trigger. Only a transaction() block inserts a row with a mark (`_tables.TAKE_OVER`). That mark already has a
+# "written" token, so the insert trigger can check a copy and discard it.
 #
-# The insert trigger must not reject the load of a dump, which has the floors first, and then marks that may be below
-# them. It recognizes such a session by what mysqldump's header does: it turns foreign key checks off, and saves the
-# previous settings in @old_ variables.
+# The insert trigger must not reject the load of a dump. A dump restores the floors before the marks, and marks that
+# were not retired can be below a floor. The trigger therefore skips its check in a session that has run mysqldump's
+# header, which turns foreign key checks off and saves the previous settings in @old_ variables.
 _TRIGGERS: Final = (
     """\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_insert AFTER INSERT ON zkfence_resources FOR EACH ROW
@@ -76,8 +80,9 @@ END""",
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_update BEFORE UPDATE ON zkfence_resources FOR EACH ROW
 IF OLD.mark IS NULL AND NEW.mark IS NOT NULL THEN CALL zkfence_check_floor(NEW.mark); END IF""",
 )
-# Counts each deleted mark, except the one that the health check of 0.3.0 left behind. Operators delete that mark before
-# they load a dump. Counting it would create a row in zkfence_retirements, which would collide with the dump's.
+# Counts each deleted mark, except the mark named zkfence-health, which the health check of zkfence 0.3.0 committed.
+# Operators delete that mark from an otherwise empty database before they load a dump into it. Counting that deletion
+# would create the row in zkfence_retirements, and loading the dump's own row would then fail with a duplicate key.
 _COUNT: Final = f"""\
 CREATE TRIGGER IF NOT EXISTS zkfence_floor_delete AFTER DELETE ON zkfence_resources FOR EACH ROW
 IF OLD.resource <> '{RESOURCE}' THEN
@@ -85,7 +90,8 @@ IF OLD.resource <> '{RESOURCE}' THEN
 END IF"""
 STATEMENTS: Final = (_TABLE, _RETIREMENTS, _CHECK, *_TRIGGERS, _COUNT)
 
-# MySQL must drop a trigger to replace it. Meanwhile a copy named *_spare enforces the floors, so that counts too.
+# Selects the events (INSERT, UPDATE) that have a floor trigger. MySQL must drop a trigger to replace it, and during
+# that upgrade a copy named *_spare enforces the floors (see `_upgrade._replace`), so the pattern accepts the copy too.
 _INSTALLED: Final = """
 SELECT DISTINCT event_manipulation FROM information_schema.triggers WHERE trigger_schema = DATABASE()
     AND event_object_table = 'zkfence_resources' AND trigger_name REGEXP '^zkfence_floor_(insert|update)(_spare)?$'"""
@@ -140,7 +146,9 @@ def check_triggers(sessions: MySQLSessionPool) -> None:
 def check_enforced(sessions: MySQLSessionPool, settings: MySQLSettings) -> None:
     """Raise `StoreFailed` if the triggers do not reject a token that is below a floor.
 
-    This tries such a token and rolls back, because the catalog shows triggers only to users with the TRIGGER privilege.
+    This tries to store a mark with token 1 for a new resource, and rolls back. Looking the triggers up in the catalog,
+    as `check_triggers` does, would need the TRIGGER privilege, which workers may lack. Nothing is tested if this user
+    cannot read the floors, or if no floor is above 1.
     """
     if prefix := next((prefix for prefix, floor in floors(sessions).items() if floor > 1), None):
         request = Request(f"{RESOURCE}-{uuid.uuid4().hex}", Action.CLAIM, Stamp(Token(1), prefix))
@@ -188,7 +196,11 @@ def retire(sessions: MySQLSessionPool, prefix: str) -> Iterator[int]:
 
 
 def _run(sessions: MySQLSessionPool, statement: str, *parameters: object) -> Any:
-    """Run and commit one idempotent statement."""
+    """Run one statement in autocommit mode, and return its cursor. Database errors become `StoreFailed`.
+
+    The statement must be idempotent: its outcome is unknown if the connection is lost, and the error message tells the
+    user that the retirement is safe to repeat.
+    """
     try:
         with sessions.borrow() as session:
             if statement.lstrip().startswith("SELECT"):
