@@ -4,6 +4,7 @@ import pymysql
 import pytest
 
 from tests.cli.tools.receiver_command import run as run_command
+from tests.tools.tiers import slow
 from zkfence_receivers import StaleToken, StoreFailed, UnsafeStore
 from zkfence_receivers._health import check_health
 from zkfence_receivers.conformance import Grant
@@ -56,6 +57,26 @@ def test_migrate_does_not_replace_dropped_marks(bench):
     assert bench.sql("SHOW TABLES LIKE 'zkfence_resources'") == ()
 
 
+@pytest.mark.parametrize("table", ["zkfence_floors", "zkfence_retirements"])
+def test_migrate_does_not_replace_missing_floors_or_retirements(bench, store, table):
+    """A load that stops among the marks has not created zkfence_retirements, which follows them in a dump."""
+    bench.sql(f"DROP TABLE {table}")
+    with pytest.raises(StoreFailed, match=f"{table} was dropped, or a load stopped"):
+        store.migrate(routines=True)
+    assert bench.sql("SHOW TABLES LIKE %s", table) == ()
+
+
+def test_migrate_does_not_create_marks_if_only_a_protected_table_remains(bench, store):
+    """A load leaves this state if it stops before the receiver's first table."""
+    for [table] in bench.sql("SHOW TABLES LIKE 'zkfence%'"):
+        bench.sql(f"DROP TABLE {table}")
+    for [name] in bench.sql("SELECT routine_name FROM information_schema.routines WHERE routine_schema = DATABASE()"):
+        bench.sql(f"DROP PROCEDURE {name}")
+    with pytest.raises(StoreFailed, match="zkfence_resources was dropped, or a load stopped"):
+        store.migrate()
+    assert bench.sql("SHOW TABLES") == (("numbers",),)
+
+
 @pytest.mark.slow
 def test_first_migration_can_stop_after_any_statement(bench):
     empty(bench)
@@ -66,8 +87,7 @@ def test_first_migration_can_stop_after_any_statement(bench):
     store.migrate(routines=True)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("table", ["floors", "retirements", "outbox", "bypass_words"])
+@pytest.mark.parametrize("table", ["floors", *slow("retirements", "outbox", "bypass_words")])
 def test_check_rejects_engine_without_transactions(bench, store, table):
     if table == "outbox":
         bench.sql("ALTER TABLE zkfence_outbox DROP KEY failed")  # too long for some MyISAM builds
@@ -118,8 +138,7 @@ def test_migrate_rejects_triggers_that_stayed_on_renamed_marks(bench, store):
     store._check_retirement(all_upgraded=False)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("loss", ["DROP USER", "REVOKE ALL PRIVILEGES, GRANT OPTION FROM"])
+@pytest.mark.parametrize("loss", ["DROP USER", *slow("REVOKE ALL PRIVILEGES, GRANT OPTION FROM")])
 def test_lost_definer_is_reported_until_account_is_restored(bench, loss):
     definer, everything = f"a{bench.database}@'127.0.0.1'", f"ALL ON {bench.database}.*"
     bench.sql(f"CREATE USER {definer} IDENTIFIED BY 'secret'")

@@ -16,7 +16,7 @@ from .tools.guard import account, rejected
 DDL = "CREATE, ALTER, DROP, CREATE ROUTINE, ALTER ROUTINE, EXECUTE, TRIGGER"
 DML = "SELECT, INSERT, UPDATE"
 # The account's own privileges, and whether a role gives it all others.
-UNSUITABLE = [(DDL, False), *slow(("USAGE", True), (DML, True), (f"{DML}, EXECUTE", True), (f"{DML}, TRIGGER", True))]
+UNSUITABLE = [(DDL, False), (f"{DML}, TRIGGER", True), *slow(("USAGE", True), (DML, True), (f"{DML}, EXECUTE", True))]
 
 
 @pytest.fixture
@@ -86,7 +86,6 @@ def test_first_installation_leaves_a_store_in_use_alone(bench, admin_with, privi
     assert not definers(bench)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("privileges", UNSUITABLE, ids=str)
 def test_protect_keeps_the_old_triggers(bench, store, admin_with, privileges):
     before = definers(bench)
@@ -96,7 +95,6 @@ def test_protect_keeps_the_old_triggers(bench, store, admin_with, privileges):
     assert_writes(bench, store)
 
 
-@pytest.mark.slow
 def test_role_may_provide_what_only_the_upgrade_needs(bench, store, admin_with):
     admin = admin_with(f"{DML}, EXECUTE, TRIGGER", role=True)
     outdate(bench)
@@ -134,7 +132,6 @@ def test_account_with_role_works_as_the_only_writer_and_check_reports_the_limit(
     assert "other users" not in result.stdout + result.stderr
 
 
-@pytest.mark.slow
 def test_check_fails_if_only_the_guard_cannot_run(bench, store, admin_with):
     admin = admin_with("ALL", role=False)
     bench.sql("DROP PROCEDURE zkfence_guard")

@@ -129,6 +129,33 @@ def test_upgrade_under_load_keeps_grants_and_loses_no_write(bench, store):
         assert (grants(bench), store._outdated_routines(), bench.numbers) == (before, [], [len(committed)])
 
 
+def test_upgrade_waits_for_another_that_has_dropped_a_routine(bench, store, monkeypatch):
+    if bench.is_mariadb:
+        pytest.skip("MariaDB replaces routines atomically")
+    waiting = "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND state LIKE '%lock'"
+    real, dropped, resume = MySQLSession.run, threading.Event(), threading.Event()
+
+    def pause_after_first_drop(session, statement, *parameters):
+        cursor = real(session, statement, *parameters)
+        if statement == "DROP PROCEDURE IF EXISTS zkfence_fence" and not dropped.is_set():
+            dropped.set()
+            resume.wait()
+        return cursor
+
+    monkeypatch.setattr(MySQLSession, "run", pause_after_first_drop)
+    with account(bench, *GRANTS), ThreadPoolExecutor() as pool:
+        before, first = grants(bench), pool.submit(bench.open().migrate, routines=True)
+        try:
+            eventually(dropped.is_set, "the first upgrade has dropped the routine")
+            second = pool.submit(store.migrate, routines=True)
+            eventually(lambda: second.done() or bench.sql(waiting), "the second upgrade waits or has ended")
+        finally:
+            resume.set()
+        first.result()
+        second.result()
+        assert grants(bench) == before
+
+
 def test_upgrade_interrupted_at_every_step_stays_closed_and_keeps_grants(bench, store, interrupted_steps):
     store.claim("r", Grant(8))
     store._raise_floor("closed/", 2**63 - 1, all_upgraded=False)
