@@ -195,8 +195,9 @@ class Outbox:
         """Add an entry that is sent if the transaction commits, and return its key.
 
         ``connection`` is the object that a ``transaction()`` of ``resource`` yielded: a driver connection, a Django
-        connection or a SQLAlchemy session. Raises `ReceiverError` if it is not in a transaction of that resource.
-        If the database fails, it raises `StoreFailed` or `StoreBusy`; let that error end the block.
+        connection or a SQLAlchemy session. Raises `ReceiverError` if that connection is not in a transaction of that
+        resource. A database failure raises a subclass, usually `StoreFailed` or `StoreBusy`. Let the error propagate
+        out of the block, or your other changes could commit without the entry.
 
         In an asyncio block, await the result. If you forget to, the block raises `TypeError` and commits nothing.
         """

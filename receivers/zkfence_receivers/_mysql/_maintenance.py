@@ -1,4 +1,4 @@
-"""Runs statements that need an exclusive lock while workers are active."""
+"""Runs maintenance statements that need exclusive locks, so that they delay active workers only briefly."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ _SET_WAIT: Final = "SET SESSION lock_wait_timeout = %s, innodb_lock_wait_timeout
 def run_with_short_waits(session: MySQLSession, statement: str, *parameters: object) -> Cursor:
     """Run a statement that needs an exclusive lock and commits automatically, such as DDL.
 
-    While it waits for an open block, all workers queue behind it, and the server cannot detect a deadlock between row
-    locks and metadata locks. Each attempt therefore waits only briefly, and a pause then lets the workers continue.
+    While the statement waits for an open ``transaction()`` block to end, other workers' requests queue behind it. It
+    can also be part of a deadlock between row locks and metadata locks, which the server cannot detect. Each attempt
+    therefore uses a short lock timeout (`_WAITS`). After a timeout, this function sleeps so that the queued requests
+    can run, and then retries. It raises the driver's error if the last attempt fails too.
     """
     timeout, waits = int(session.run("SELECT @@lock_wait_timeout").fetchall()[0][0]), list(_WAITS)
     while True:
@@ -28,7 +30,7 @@ def run_with_short_waits(session: MySQLSession, statement: str, *parameters: obj
         try:
             cursor = session.run(statement, *parameters)
         except pymysql.Error as error:
-            # If this propagates, the short timeouts need no reset, because the pool closes the session.
+            # When raising, there is no need to restore the timeouts: the pool closes a session after a driver error.
             if not (waits and (is_lock_timeout(error) or is_retryable(error))):
                 raise
             time.sleep(min(2, timeout / 8) if is_lock_timeout(error) else 0)
@@ -38,5 +40,8 @@ def run_with_short_waits(session: MySQLSession, statement: str, *parameters: obj
 
 
 def escaped(statement: str) -> str:
-    """Escape SQL for `MySQLSession.run`, which applies % and str.format, and for the driver, which applies % again."""
+    """Escape SQL so that `MySQLSession.run` sends it unchanged.
+
+    That method applies ``%`` formatting and ``str.format``, and the driver then applies ``%`` formatting again.
+    """
     return statement.replace("%", "%%%%").replace("{", "{{").replace("}", "}}")

@@ -50,8 +50,8 @@ WHERE constraint_schema = DATABASE()
 AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))"""
 _ARGUMENTS: Final = re.compile(r"CALL zkfence_guard\(X?'[^']*', (X?)'([^']*)', (TRUE|FALSE),")
 _PREFIX: Final = re.compile(r"zkfence_[0-9a-f]{16}_")
-# Extracts a trigger's kind from its name. Any suffix is ignored, because gh-ost, a tool for online schema changes, adds
-# one when it copies a table's triggers.
+# Extracts a trigger's kind (a key of `_TRIGGERS`) from its name, and "_spare" if it is a temporary copy. Any further
+# suffix is ignored, because gh-ost, a tool for online schema changes, adds one when it copies a table's triggers.
 _KIND: Final = re.compile(f".*?({'|'.join(_TRIGGERS)})(_spare)?.*")
 
 
@@ -145,10 +145,12 @@ def _drop(triggers: Iterable[str]) -> list[str]:
 
 
 def _check_table(table: str, existing: Collection[str], column: str) -> str:
-    """Return the call of ``zkfence_check_table`` for a table and one key column.
+    """Return the call of ``zkfence_check_table`` for a table and one key column, which is given as an SQL literal.
 
-    ``existing`` has the names of the table's triggers. Exported SQL cannot know them, so without any, the procedure
-    also verifies that the triggers have the names that are derived from the table's name.
+    ``existing`` has the names of the table's current triggers. It is empty if there are none, and also for exported
+    SQL, which is generated without a connection. The caller then derives the trigger names from the table's name, so it
+    would miss the triggers of a renamed table, which keep their names. In that case the call passes the derived prefix,
+    and the procedure fails if the table's triggers have other names, or another table's triggers have these names.
     """
     return f"CALL zkfence_check_table({_literal(table)}, {'NULL' if existing else repr(_prefix(table))}, {column})"
 
@@ -211,7 +213,10 @@ def _run(sessions: MySQLSessionPool, statements: Iterable[str]) -> Any:
 
 @contextlib.contextmanager
 def admin_session(sessions: MySQLSessionPool) -> Iterator[MySQLSession]:
-    """Borrow a connected session, and translate its errors into advice for an administrator."""
+    """Borrow a connected session for an administrative operation, and translate database errors.
+
+    Raises ValueError if ``zkfence_check_table`` rejects a table, and otherwise `StoreFailed` with advice on the fix.
+    """
     try:
         with sessions.borrow() as session:
             session.run_first("DO 0")

@@ -151,10 +151,16 @@ class MySQLProtocol:
             ) from error.error
 
     def read_outcome(self, block: TransactionBlock, server: str) -> tuple[list[Mark | None], list[Token | None]]:
-        """Wait for the block's transaction to end. Return the marks, and for each missing mark the floor if the
-        token is below it. If the block has committed, rewrite one mark to make sure that the commit is durable.
+        """Wait for the block's transaction to end, and read the marks, which show whether it committed.
 
-        A read-only server may lack recent commits, so it is trusted only if it is the ``server`` that ran the block.
+        Returns two lists with one item per request: the marks, and the floors. A floor is ``None`` unless the mark is
+        missing and the request's token is below that floor.
+
+        If the block has committed, this rewrites one mark and commits. InnoDB makes a commit visible before it is on
+        disk, and the second commit waits until both are.
+
+        ``server`` identifies the server that ran the block. Raises `UnsafeStore` if the connection leads to a different
+        server that is read-only, because that may be a replica that has not received the commit yet.
         """
         resources = [request.resource for request in block.requests]
         with self._sessions.borrow(resources) as session:
@@ -198,10 +204,11 @@ class MySQLProtocol:
             return session.read_row(resource, statement)
 
     def _floor(self, request: Request) -> Token | None:
-        """Return the floor for a read that found no mark.
+        """Return the floor for a read that found no mark, or ``None`` if none is known to apply.
 
-        Workers may lack the privilege to read the floors. If the request had claimed the resource and no visible floor
-        explains the missing mark, `floor_above` therefore probes the trigger that enforces them.
+        `floors` returns nothing to a worker that lacks the privilege to read them. If the grant has claimed the
+        resource, a mark did exist, and may have been retired under such a hidden floor. So unless a readable floor is
+        already above the token, this calls `floor_above`, which learns the floor from the trigger that enforces it.
         """
         floor = floor_of(floors(self._sessions), request.stamp.lock)
         if request.claimed and request.stamp.token >= (floor or 0):
@@ -236,8 +243,8 @@ class MySQLProtocol:
     def _perform_locked(self, request: Request, in_doubt: bool) -> Reply:
         """Apply a request under the row lock. Raises `ConnectionLost` only if the outcome of COMMIT is unknown.
 
-        ``in_doubt`` means that an earlier attempt got no response. Such a request succeeds even on a frozen server (see
-        `MySQLSettings.writable`) if the mark shows that the earlier attempt was applied.
+        ``in_doubt`` means that an earlier attempt got no response. If the mark shows that the earlier attempt was
+        applied, the request succeeds even if an operator has since turned on the global ``transaction_read_only``.
         """
         resource = request.resource
         with self._sessions.borrow([resource]) as session:

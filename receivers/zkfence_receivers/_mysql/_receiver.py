@@ -42,26 +42,30 @@ class MySQLReceiver(Receiver):
     pymysql.connect(…)``. It must select the database that contains your tables, where the receiver also stores its own.
     The password can come from the ``MYSQL_PWD`` environment variable.
 
-    The receiver opens at most ``max_connections`` (10) and reuses them; a request waits up to ``lock_timeout`` for one.
-    The default rises, up to 40, while requests wait and all open blocks are idle in the client. A request inside a
-    ``transaction()`` block may exceed the limit. A forked child opens its own connections.
+    The receiver opens at most ``max_connections`` connections (10 by default) and reuses them; a request waits up to
+    ``lock_timeout`` for one. If you do not set ``max_connections``, the limit rises temporarily, up to 40, while
+    requests wait and no open ``transaction()`` block is running SQL. This avoids a deadlock in which the waiting
+    requests occupy the threads that those blocks need to finish. A request made inside a ``transaction()`` block never
+    waits for a connection, so it may exceed the limit. A forked child opens its own connections.
 
-    Each request is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates a
-    transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be longer, for a
-    locked row and then raises `StoreBusy`. Both must be whole seconds, given as a number, a string such as ``"30s"``,
-    or a ``timedelta``.
+    Each claim or change is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates
+    a transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout`` for a locked row and then
+    raises `StoreBusy`. ``lock_timeout`` must be the longer of the two, so that a request can outlast a stalled
+    transaction. Both must be whole seconds, given as a number, a string such as ``"30s"``, or a ``timedelta``.
 
-    With ``durability="verify"``, each request checks ``innodb_flush_log_at_trx_commit``, ``sync_binlog``
-    and ``innodb_doublewrite``, and raises `UnsafeStore` if one is unsafe. ``durability="asserted"`` skips the checks. A
-    read-only server (``read_only``, or the global ``transaction_read_only``) raises `UnsafeStore` with either value.
+    With ``durability="verify"``, each claim or change checks ``innodb_flush_log_at_trx_commit``, ``sync_binlog`` and
+    ``innodb_doublewrite``, and raises `UnsafeStore` if one is unsafe. ``durability="asserted"`` skips these checks.
+    With either value, claims and changes raise `UnsafeStore` while ``read_only`` or the global
+    ``transaction_read_only`` is on. With ``read_only``, reads raise it too, because the server may be a replica.
 
     Marks are only as durable as the server: a failover to a lagging replica can lose them. Writes that bypass the
     receiver are not fenced, unless the table is protected (`protect`).
 
-    Driver errors propagate only from your own SQL in ``transaction()``. Other failures raise `StoreFailed` if nothing
-    was changed, or `OutcomeUnknown` if that is uncertain. After a lost response, the receiver reconnects and looks up
-    the outcome. With a URL, a request to an unreachable server fails after 20 to 25 seconds. On your own connections,
-    set ``read_timeout``.
+    Driver errors propagate only from your own SQL in ``transaction()``. Other database failures raise a
+    `ReceiverError`: usually `StoreFailed` if nothing was changed, or `OutcomeUnknown` if that is uncertain. After a
+    lost response, the receiver reconnects and looks up the outcome. If ``database`` is a URL, a request to an
+    unreachable server fails after 20 to 25 seconds. If it is a function, set ``read_timeout`` on the connections that
+    it opens, or such a request can hang for hours.
     """
 
     def __init__(
@@ -94,21 +98,30 @@ class MySQLReceiver(Receiver):
     def migration(*, routines: bool = False) -> str:
         """Return the idempotent SQL that creates the receiver's tables.
 
-        With ``routines``, it also creates what ``CALL zkfence_fence(…)``, `protect` and retiring marks need. That
-        script sets the ``mysql`` client's DELIMITER; for a driver, ``script.split("$$\\n")[1:-1]`` is the list of its
-        statements. It does not upgrade existing routines; `migrate` does.
+        With ``routines=True``, the script also creates the stored procedures, triggers and additional tables that are
+        needed to call ``zkfence_fence`` from SQL, to `protect` tables and to retire marks. It leaves existing routines
+        unchanged; use `migrate` to upgrade them. That script uses DELIMITER, a command of the ``mysql`` client. To run
+        it through a driver, execute each statement in ``script.split("$$\\n")[1:-1]``.
         """
         if not routines:
             return _tables.MIGRATION
         return _routines.script(*_tables.MIGRATION_STEPS, *_upgrade.STATEMENTS)
 
     def migrate(self, *, routines: bool = False) -> None:
-        """Run `migration`. The user needs CREATE on the database.
+        """Create the receiver's tables by running the SQL of `migration`. The user needs CREATE on the database.
 
-        ``routines=True`` is an administrator's step: it needs CREATE ROUTINE and the privileges of `protect`, and the
-        routines run with that user's privileges. It also upgrades older routines, while workers run, and keeps their
-        grants; see ``zkfence docs mysql``. If the routines could not run as this user, it warns and keeps the older
-        ones. Raises `StoreFailed` if that would stop a store without routines, or on lost marks, floors or definers.
+        ``routines=True`` is an administrator's step, which needs CREATE ROUTINE and the privileges of `protect`. It
+        installs the stored procedures and triggers, and upgrades outdated ones while workers run, preserving the
+        privileges granted on them; see ``zkfence docs mysql``.
+
+        The routines run with the privileges of their *definer*, the user who created them. If this user would become
+        the definer but lacks a privilege that the routines need, other users' writes would fail. In that case, an
+        upgrade warns and keeps the outdated routines. A first installation raises `StoreFailed` if the store has marks,
+        and otherwise proceeds with a warning.
+
+        Also raises `StoreFailed` if the table of marks or floors was dropped, because recreating it empty would admit
+        stale holders. With ``routines=True``, it raises that error too if the installed routines cannot run because
+        their definer was dropped or has lost privileges.
         """
         with admin_session(self._sessions) as session:
             _upgrade.check_tables(session)
@@ -120,16 +133,19 @@ class MySQLReceiver(Receiver):
                 check_definers(session)
 
     def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
-        """Make the database reject changes to ``table`` unless the transaction has passed the fence for the row.
+        """Make the database reject changes to rows of ``table``, unless the transaction is fenced for their resource.
 
-        ``resource`` is a fixed name, or a template with columns in braces, such as ``"order-{id}"``. With ``audit``,
-        unfenced changes succeed and are recorded in ``zkfence_unfenced_writes``. An earlier protection is replaced
-        without an unprotected interval. Triggers do not see TRUNCATE or foreign key cascades; see
-        ``zkfence docs protected-tables``.
+        A transaction is fenced for a resource if it is a ``transaction()`` block of that resource, or has called
+        ``zkfence_fence`` for it. ``resource`` names each row's resource: it is a fixed name, or a template with columns
+        in braces, such as ``"order-{id}"``. With ``audit``, unfenced changes succeed and are recorded in
+        ``zkfence_unfenced_writes``. An earlier protection is replaced without an unprotected interval. The protection
+        consists of triggers, which do not run for TRUNCATE or foreign key cascades; see ``zkfence docs
+        protected-tables``.
 
-        Run ``migrate(routines=True)`` first. The user needs TRIGGER and SELECT on the table, which on MariaDB must not
-        come from a role, and with binary logging also SUPER or ``log_bin_trust_function_creators``. Raises ValueError
-        if the table or template is unsuitable, and `StoreFailed` for other failures.
+        Run ``migrate(routines=True)`` first. The user needs TRIGGER and SELECT on the table. On MariaDB, grant these
+        directly, because the triggers run as this user but without its roles. With binary logging, the user also needs
+        SUPER, unless ``log_bin_trust_function_creators`` is on. Raises ValueError if the table or template is
+        unsuitable, and `StoreFailed` if the database operation fails.
         """
         _protected_tables.protect(self._sessions, table, resource, audit)
 
@@ -148,7 +164,7 @@ class MySQLReceiver(Receiver):
         return _protected_tables.unprotect_sql(table)
 
     def check(self) -> str:
-        """Check the server's settings, as each request does, and return its version.
+        """Check the server's settings, as each claim or change does, and return the server's version.
 
         Raises `UnsafeStore` if a setting is unsafe, the server is read-only, or a proxy sends reads to another server,
         and `StoreFailed` if the server is unreachable.
@@ -288,30 +304,40 @@ class MySQLHandle(Handle):
     ) -> contextlib.AbstractContextManager[Any]:
         """Run your own SQL in a transaction that locks the resource's mark.
 
-        A newer holder's claim waits for this transaction to finish, and the transaction cannot start after such a
-        claim::
+        A newer holder's claim waits for this transaction to finish, or aborts it if the claim goes through another
+        Galera node. The transaction cannot start after such a claim::
 
             with handle.transaction() as connection, connection.cursor() as cursor:
                 cursor.execute("UPDATE reports SET body = %s WHERE id = 7", [body])
 
-        The block commits durably when it exits normally. An exception rolls it back and propagates unchanged.
-        Savepoints are supported. COMMIT, ROLLBACK and statements that commit implicitly (such as CREATE, ALTER, DROP,
-        TRUNCATE and LOCK TABLES) lead to `TransactionEnded`, and the server rejects later writes. If the block raises
-        after a commit, a zkfence or driver error becomes `TransactionEnded`, and any other exception gets a note.
+        The block commits durably when it exits normally. An exception rolls it back and propagates unchanged, except as
+        described below. Savepoints are supported.
 
-        If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
-        applied, and `OutcomeUnknown` if the outcome cannot be determined.
+        Do not end the transaction yourself, because that unlocks the mark. After COMMIT, ROLLBACK or a statement that
+        commits implicitly (such as CREATE, ALTER, DROP, TRUNCATE and LOCK TABLES), the server normally rejects the
+        block's further writes, and the block raises `TransactionEnded`. If your SQL has committed and your code then
+        raises a zkfence or driver error, `TransactionEnded` replaces that error, so that it is not mistaken for a
+        rollback. Any other exception propagates, with a note about the commit.
 
-        The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. A
-        worker that has lost its lock by then gets `StaleToken` or ``LockLost``, with the driver's error as the cause.
+        If the response to COMMIT is lost, the receiver looks up the outcome, and the block exits normally if it was
+        committed. It raises `OutcomeUnknown` if the outcome cannot be determined. If nothing was applied, it raises
+        `StoreFailed`, or `StaleToken` or ``LockLost`` if the worker has lost its lock.
 
-        Your tables must use InnoDB, because other engines do not roll back. After the block, the connection's
-        ``commit()`` and ``rollback()`` do nothing, and statements raise `ReceiverError`. Later blocks reuse the server
-        session, including state that your SQL has set, except the role.
+        The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. If that
+        happens and the worker has also lost its lock, the block raises `StaleToken` or ``LockLost``, with the driver's
+        error as the cause.
+
+        Your tables must use InnoDB, because other engines do not roll back.
+
+        Without ``session``, the block yields one of the receiver's connections. After the block, that object's
+        ``commit()`` and ``rollback()`` do nothing, and statements raise `ReceiverError`. Later blocks reuse the
+        underlying connection, so they see session state that your SQL has left, such as variables and temporary tables.
+        Only SET ROLE is undone.
 
         ``session`` is a SQLAlchemy ``Session`` or ``Connection`` (``mysql+pymysql`` or ``mysql+mysqldb``), or a Django
-        database connection. Its transaction is fenced and committed, and any error discards its pending changes. See
-        ``zkfence docs orm`` for objects that were loaded earlier, other connections and hooks::
+        database connection. Its transaction is fenced and committed, and any error discards its pending changes.
+        ``zkfence docs orm`` explains how the block treats objects that were loaded before it, writes through other
+        connections, and the ORM's commit hooks. For example::
 
             with handle.transaction(django.db.connection):      # replaces the outermost atomic()
                 Report.objects.filter(pk=7).update(body=body)

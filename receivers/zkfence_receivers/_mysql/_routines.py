@@ -1,9 +1,14 @@
 """The stored procedures: the admission rule for clients in any language, and the guard of protected tables.
 
-A trigger cannot identify its transaction, and user variables outlast transactions. ``zkfence_fence`` therefore adds
-``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the trigger accepts that entry only while the mark is
-unchanged. Names are compared as bytes. The SQL has no backslashes, whose meaning depends on ``sql_mode``, and no colon
-before a word, which Alembic would parse as a parameter. A changed definition needs a new version; see `_upgrade`.
+The guard, which the triggers of a protected table call, must know whether the current transaction has called
+``zkfence_fence``. A trigger cannot identify its transaction, and a flag in a user variable would still be set in later
+transactions. ``zkfence_fence`` therefore adds ``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the guard
+accepts that entry only while the stored mark still has that hash. A leftover entry thus stops working once a newer
+holder claims the resource.
+
+Resource names are compared as bytes. The SQL must contain no backslashes, whose meaning depends on ``sql_mode``, and no
+colon before a word, which Alembic would parse as a parameter. When you change a definition, increment its
+``zkfence_vN`` version, or existing databases will keep the old one; see `_upgrade`.
 """
 
 # ruff: noqa: S608  # the SQL is assembled from constants
@@ -20,7 +25,8 @@ UNSUITABLE_TABLE: Final = FIRST_ERROR + 100
 
 _TEXT: Final = "LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 _TOKEN: Final = """'^"[1-9][0-9]{0,18}"$'"""
-# The value is a number, but a word from MariaDB 12 on, so compare it as text.
+# @@read_only is a number up to MariaDB 11 and on MySQL, but a word such as OFF from MariaDB 12 on. CONCAT converts it
+# to text, so that one comparison handles both.
 _READ_ONLY: Final = "CONCAT(@@read_only) NOT IN ('0', 'OFF')"
 _MESSAGE: Final = "DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;"  # MySQL's limit for SIGNAL messages
 
@@ -177,8 +183,9 @@ BEGIN
     END IF;
 END"""
 
-# The log of bypasses. The guard of 0.3.0, which a database keeps until its routines are upgraded, searches the FULLTEXT
-# index of this table. The current guard searches `_WORDS` instead.
+# Logs each call of ``zkfence_bypass``, which lets a transaction change protected tables without a fence. The FULLTEXT
+# index exists only for the ``zkfence_guard`` of zkfence 0.3.0, which searches it and stays in a database until the
+# routines are upgraded. The current guard searches the table in `_WORDS` instead.
 _BYPASSES: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     id      varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
@@ -187,15 +194,18 @@ CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     FULLTEXT (id)
 ) ENGINE = InnoDB"""
 
-# A bypass is active while its row in this table is uncommitted. InnoDB updates a FULLTEXT index only on COMMIT, so a
-# full-text search reveals whether it is. No other state ends with the transaction on both MariaDB and MySQL.
+# A bypass must end with its transaction. ``zkfence_bypass`` inserts a random word here, and the guard honors the bypass
+# only while that row is uncommitted. InnoDB updates a FULLTEXT index only on COMMIT, so the row is uncommitted if a
+# plain query finds it and a full-text search does not. This indirect test is needed because no other state ends with
+# the transaction on both MariaDB and MySQL.
 _WORDS: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_bypass_words (
     id varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
     FULLTEXT (id)
 ) ENGINE = InnoDB"""
-# Forbids DELETE on that table. After a crash, InnoDB reuses the document ids of deleted rows, and a full-text search
-# never finds the rows that get them. Such a row would look uncommitted, so its bypass would outlast the COMMIT.
+# Forbids DELETE on zkfence_bypass_words. After a crash, InnoDB reuses the full-text document ids of deleted rows, and a
+# full-text search never finds a new row that gets such an id. That row would always look uncommitted to the guard, so
+# its bypass would outlast the COMMIT.
 _KEEP_WORDS: Final = """\
 CREATE TRIGGER IF NOT EXISTS zkfence_keep_bypass_words BEFORE DELETE ON zkfence_bypass_words FOR EACH ROW
 SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'zkfence: after DELETE, a bypass could outlast COMMIT. Use TRUNCATE'"""

@@ -16,7 +16,8 @@ VARIABLES: Final = """
 SHOW VARIABLES
 WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on')"""
 SERVER: Final = "CONCAT_WS(':', @@hostname, @@port, @@server_id)"
-# The value is a number, but a word from MariaDB 12 on, so compare it as text.
+# @@read_only is a number up to MariaDB 11 and on MySQL, but a word such as OFF from MariaDB 12 on. CONCAT converts it
+# to text, so that one comparison handles both.
 _NOT_READ_ONLY: Final = "CONCAT(@@read_only) IN ('0', 'OFF')"
 _OFF: Final = ("0", "OFF")
 _PACKET: Final = "@@max_allowed_packet"
@@ -25,10 +26,14 @@ _OVERHEAD: Final = 64 * 1024  # bytes reserved for the rest of the statement
 
 @dataclass(slots=True)
 class MySQLSettings:
-    """A receiver's timeouts, in whole seconds as the server requires. Durability is checked whenever a mark is locked,
-    because administrators often relax those settings temporarily for bulk loads.
+    """A receiver's timeouts, what it knows about its server, and the checks of that server's settings.
 
-    ``variables`` and ``server`` are the latest results of `VARIABLES` and `SERVER`. ``database`` is a quoted name.
+    The timeouts are in whole seconds, as the server requires. If ``verify`` is true, the server's durability settings,
+    such as ``sync_binlog``, are checked whenever a mark is locked. Checking once per connection would not be enough,
+    because administrators often relax them temporarily for bulk loads.
+
+    ``variables`` and ``server`` are the results of `VARIABLES` and `SERVER` on the most recently opened connection.
+    ``database`` is the quoted name of the receiver's database.
     """
 
     lock_timeout: int
@@ -37,7 +42,8 @@ class MySQLSettings:
     variables: dict[str, str] = field(default_factory=dict)
     database: str = ""
     server: str = ""
-    names: tuple[str, ...] = ()  # the values of {0}, {1} and {2} in the statements of `_tables`
+    # What {0}, {1} and {2} stand for in the statements of `_tables`: `database`, `columns` and `condition`.
+    names: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> MySQLSettings:
@@ -77,11 +83,12 @@ class MySQLSettings:
 
     @property
     def writable(self) -> tuple[str, str]:
-        """Two SQL conditions: ``read_only`` is off, and the server is not *frozen*.
+        """Two SQL conditions: ``read_only`` is off, and the global ``transaction_read_only`` is off.
 
-        Operators freeze a server for maintenance, with the global ``transaction_read_only``. The receiver has to check
-        both settings itself, because administrators are exempt from the first, and its READ WRITE transactions override
-        the second.
+        Operators turn on ``transaction_read_only`` to stop writes during maintenance; the code calls such a server
+        *frozen*. The server would not reliably reject the receiver's writes under either setting, so the receiver
+        checks both itself: ``read_only`` does not apply to administrators' accounts, and ``transaction_read_only`` is
+        only a default, which the receiver's START TRANSACTION READ WRITE overrides.
         """
         return _NOT_READ_ONLY, f"NOT @@global.{self._freeze}"
 
@@ -104,7 +111,9 @@ class MySQLSettings:
         return "idle_transaction_timeout" in self.variables and not self.is_galera
 
     def use(self, database: str) -> None:
-        """Render statements for ``database``, and for the server that `variables` describes."""
+        """Set `names`, so that statements refer to ``database``. Set `variables` first, because the SQL in `names`
+        depends on which variables the server has.
+        """
         quoted = "`" + database.replace("`", "``").replace("%", "%%") + "`"
         self.names, self.database = (quoted, self.columns, self.condition), quoted
 
@@ -131,8 +140,8 @@ class MySQLSettings:
     def check_server(self, resource: str, row: Sequence[object], *, lookup: bool = False) -> int:
         """Raise `UnsafeStore` if the server is read-only or not durable. Return the maximum size of a value in bytes.
 
-        ``lookup`` means that the caller only wants to learn whether an earlier transaction has committed. That is
-        allowed on a frozen server; see `writable`.
+        ``lookup`` means that the caller is checking whether an earlier transaction has committed. It skips the check of
+        the global ``transaction_read_only``, so that the outcome can still be determined during maintenance.
         """
         packet, is_read_only, is_frozen, *rest = map(text_of, row)
         if is_read_only not in _OFF:

@@ -28,11 +28,16 @@ MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 # Locks the row, whether it existed or not. A search for a missing row would lock the gap around it.
 ENSURE_ROW: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
-# Use only locking reads before the user's SQL, because a plain read would take the snapshot before all marks are
-# locked. ``flags`` packs several values into one column, because PyMySQL parses column definitions slowly. Its first
-# value is 1 if the named lock (see `MySQLSettings.needs_named_lock`) was acquired. The index hint makes the statement
-# fail if the table was rebuilt without its primary key. In such a table, `ENSURE_ROW` would insert another row for
-# every request instead of locking the existing mark.
+# Locks the row, and reads its mark and the server's settings.
+#
+# This must be a locking read, like every read before the user's SQL. A plain read would fix the transaction's snapshot
+# before all marks are locked, and the block could then miss what a previous holder commits in the meantime.
+#
+# ``flags`` packs several values into one column, because PyMySQL parses column definitions slowly. Its first value is 1
+# if the named lock (see `MySQLSettings.needs_named_lock`) was acquired.
+#
+# The index hint makes the statement fail if the table was rebuilt without its primary key. In such a table,
+# `ENSURE_ROW` would insert another row for every request instead of locking the existing mark.
 LOCK: Final = """
 SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS flags
 FROM {0}.zkfence_resources USE INDEX (PRIMARY) WHERE resource = %s FOR UPDATE"""
@@ -56,15 +61,20 @@ changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
     AND mark LIKE '%%","op":%%,"digest":"%%","reply":%%}}') IS NOT TRUE) > 0),
 mark = %s""".replace("<token>", """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)""")
 REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
-# Fails unless `TAKE_OVER` or `REPLACE_MARK` changed a row on a durable server. Also takes the named lock. It fails too
-# if foreign key checks are off, because the trigger that enforces floors could then mistake the session for one that
-# loads a dump, and skip its check. The subquery reads nothing: as in `LOCK`, its index hint fails if the table has lost
-# its primary key.
+# Runs after `TAKE_OVER` or `REPLACE_MARK`, and fails unless that statement changed a row and the server is writable and
+# durable ({2}). The parameter is the SQL that takes the resource's named lock, which must succeed too.
+#
+# It also fails if foreign key checks are off. The trigger that enforces floors could then mistake the session for one
+# that loads a dump, and would not have checked the mark that `TAKE_OVER` inserted.
+#
+# The subquery reads nothing: as in `LOCK`, its index hint fails if the table has lost its primary key.
 CONFIRM: Final = """SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE),
 @zkfence_unused = (SELECT 1 FROM {0}.zkfence_resources USE INDEX (PRIMARY) WHERE FALSE)"""
 FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables
 
-_ONE_ROW: Final = "FROM (SELECT 1) AS one LEFT JOIN {0}.zkfence_resources ON resource = %s"  # NULLs if it is missing
+# The outer join makes the queries below return exactly one row, which has NULLs if the resource has no row. To
+# `MySQLSession.read_row`, an empty result means that the query may have run on a replica.
+_ONE_ROW: Final = "FROM (SELECT 1) AS one LEFT JOIN {0}.zkfence_resources ON resource = %s"
 READ: Final = f"SELECT mark, data {_ONE_ROW}"
 READ_MARK: Final = f"SELECT mark {_ONE_ROW}"
 READ_SIZE: Final = f"SELECT OCTET_LENGTH(data) {_ONE_ROW}"

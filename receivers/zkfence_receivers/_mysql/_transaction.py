@@ -75,7 +75,8 @@ class TransactionRunner:
     def database(self) -> str:
         if not self._settings.database:
             with self._sessions.borrow() as session, translated(""):
-                session.run_first("DO 0")  # opening a connection stores the database's name in the settings
+                # DO 0 does nothing, but makes the session connect, which stores the database's name in the settings.
+                session.run_first("DO 0")
         return self._settings.database[1:-1].replace("``", "`").replace("%%", "%")
 
     @contextlib.contextmanager
@@ -85,8 +86,8 @@ class TransactionRunner:
             try:
                 yield one
             except Exception as error:
-                # Have the ORM discard a connection to a read-only or unsafe server. Its pool would keep it after a
-                # switchover.
+                # If the server is read-only or not durable, make the ORM discard this connection. Otherwise its pool
+                # would keep reusing it, even after a switchover has moved the address to a new primary.
                 joined.lost |= is_unusable_server(error)
                 raise
 

@@ -1,7 +1,9 @@
 """Installs and upgrades the routines and the receiver's triggers, and detects lost tables.
 
-A definition that has changed since 0.3.0 contains ``zkfence_vN``: in a procedure's comment, or as a trigger's label.
-Increment N with every change. Each routine must be safe with any version of the others, as they are replaced in turn.
+Each definition has a version N, written as ``zkfence_vN`` in a procedure's COMMENT or as the label of a trigger's body.
+A definition without one has version 1, and is unchanged since zkfence 0.3.0. Increment N with every change, because
+`install` replaces only definitions whose installed version is lower. It replaces them one at a time while workers run,
+so each routine must be safe with any version of the others.
 """
 
 from __future__ import annotations
@@ -33,20 +35,23 @@ _GRANTS: Final = """
 SELECT user, host, proc_priv FROM mysql.procs_priv WHERE db = DATABASE() AND routine_name = %s
     AND routine_type = 'PROCEDURE' AND proc_priv <> '' AND @@automatic_sp_privileges"""
 _MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
-# Maps a table or routine (the *witness*) to a table that is always created before it. If the witness exists and the
-# table does not, the table was dropped, or the load of a dump stopped early. A dump has the tables in name order, each
-# with its triggers.
+# Maps a table or routine (the *witness*) to a table that the migration creates before it. If the witness exists and the
+# table does not, no migration, even an interrupted one, can be the cause. Either the table was dropped, or the load of
+# a dump stopped early: a dump creates the tables in name order, each followed by its rows and triggers.
 _REQUIRES: Final = {
     **{f"zkfence_{each}": "zkfence_resources" for each in ("resets", "outbox", "floors", "bypasses", "fence")},
     "zkfence_check_floor": "zkfence_floors",
-    "zkfence_bypass_words": "zkfence_retirements",  # the marks are loaded between these two
+    # In a dump, zkfence_resources comes between these two tables, so this entry detects a load that stopped partway
+    # through the marks.
+    "zkfence_bypass_words": "zkfence_retirements",
 }
 _UNSUITABLE: Final = """
 SELECT table_name, IF(engine = 'InnoDB', 'DROP SYSTEM VERSIONING', 'ENGINE = InnoDB') FROM information_schema.tables
 WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|bypass_words)$' AND table_schema =
     DATABASE() AND (engine <> 'InnoDB' OR table_type = 'SYSTEM VERSIONED' AND table_name = 'zkfence_resources')"""
-# Selects any other table that has the floor triggers, as a renamed table of marks does. Trigger names are unique in a
-# database, so `install` would consider them installed, and leave zkfence_resources without any.
+# Finds floor triggers that are on a table other than zkfence_resources. That happens if zkfence_resources is renamed,
+# because triggers move with their table. `install` looks for triggers only by name, so it would consider them
+# installed, and leave a new zkfence_resources without any.
 _MISPLACED: Final = """
 SELECT HEX(event_object_table) FROM information_schema.triggers WHERE trigger_schema = DATABASE()
     AND trigger_name REGEXP '^zkfence_floor_(insert|update|delete)$' AND event_object_table <> 'zkfence_resources'"""
@@ -65,7 +70,10 @@ def outdated(session: MySQLSession) -> list[str]:
 
 
 def check_tables(session: MySQLSession) -> None:
-    """Raise `StoreFailed` if the marks or floors were lost. An empty replacement would admit stale holders."""
+    """Raise `StoreFailed` if the table of marks, floors or retirements was lost, or the table of marks was renamed.
+
+    A migration must not recreate such a table, because an empty one would admit stale holders.
+    """
     installed = _installed(session)
     guards = {name: "zkfence_resources" for name in installed if re.match("zkfence_[0-9a-f]{16}_", name)}
     for witness, table in (_REQUIRES | guards).items():
@@ -93,12 +101,18 @@ def check_storage(session: MySQLSession) -> None:
 
 
 def may_install(session: MySQLSession) -> bool:
-    """Return whether `install` should run, which makes this user the definer of the routines. May close the session.
+    """Return whether `install` should run. May close the session.
 
-    If the user lacks a privilege that a definer needs (see `_definers`), the writes of other users would fail. Outdated
-    routines still work, so they are then kept, with a warning. A first installation in a store that is in use raises
-    `StoreFailed`. In an unused store, it proceeds with a warning, because the workers may be this same user, or the
-    grants may follow once the tables exist.
+    `install` makes this user the definer of the routines that it creates. If the user lacks a privilege that a definer
+    needs (see `_definers`), the writes of other users would then fail.
+
+    If such a user attempts an upgrade, this function warns and returns false, because the outdated routines still work.
+    For a first installation in a store that has marks, or whose marks this user cannot read, it raises `StoreFailed`.
+    In an unused store, it warns and returns true, because the workers may connect as this same user, or an
+    administrator may grant the privileges once the tables exist.
+
+    The privileges are not checked if there is nothing to install, or if this user is the definer already, because
+    `install` then makes nothing worse.
     """
     old, installed = outdated(session), _installed(session)
     complete = not old and all(head[2] in installed for each in STATEMENTS if (head := _HEAD.match(each)))
@@ -117,11 +131,13 @@ def may_install(session: MySQLSession) -> bool:
 def install(session: MySQLSession) -> None:
     """Create the tables, routines and triggers that are missing, and replace the outdated routines and triggers.
 
-    Those that are up to date are skipped, because their DDL can need an exclusive lock, for which workers would queue.
+    Routines and triggers that are up to date are skipped, because their DDL can need an exclusive lock, which would
+    make workers wait.
     """
     is_mariadb = "MariaDB" in session.connection.get_server_info()
-    # Run one upgrade at a time on MySQL, where `_replace` parks a routine's grants on a spare copy that a concurrent
-    # upgrade could drop. After an error, closing the session releases this lock.
+    # On MySQL, run one upgrade at a time. While `_replace` recreates a routine, the routine's grants exist only on a
+    # spare copy, and would be lost if a concurrent upgrade dropped that copy. After an error, the pool closes the
+    # session, which releases this lock.
     if not is_mariadb and not int(session.run(f"SELECT GET_LOCK({_MUTEX}, 60) IS TRUE").fetchall()[0][0]):
         raise pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "another migration is running")
     old, installed = outdated(session), _installed(session)
@@ -129,7 +145,8 @@ def install(session: MySQLSession) -> None:
         head = _HEAD.match(statement)
         if head is None or head[2] not in {*installed, *old}:
             run_with_short_waits(session, statement)
-        elif head[2] in old and is_mariadb:  # atomic, and keeps the grants
+        elif head[2] in old and is_mariadb:
+            # MariaDB's CREATE OR REPLACE is atomic and preserves the routine's grants, so it needs no spare copy.
             run_with_short_waits(session, statement.replace(head[0], f"CREATE OR REPLACE {head[1]} {head[2]}"))
         elif head[2] in old:
             _replace(session, head[1], head[2], statement, installed.get(head[2]))
@@ -140,12 +157,17 @@ def install(session: MySQLSession) -> None:
 def _replace(session: MySQLSession, kind: str, name: str, statement: str, version: int | None) -> None:
     """Replace a routine or trigger on MySQL, which has no CREATE OR REPLACE for them, and must drop it first.
 
-    A spare copy bridges the gap, even if the upgrade is interrupted. A trigger's copy does its work. A routine's copy
-    only holds the grants that DROP revokes, so calls of the routine fail until it is created again.
+    Before the DROP, this creates the new definition under the name ``NAME_spare``, and it drops that copy last, so the
+    copy remains if the upgrade is interrupted. A trigger's copy fires in place of the dropped trigger. A routine's copy
+    is never called; it only preserves the grants that DROP revokes. Calls of the routine therefore fail until it is
+    created again.
+
+    ``version`` is the installed version, or ``None`` if an interrupted upgrade has left only the copy.
     """
     spare = f"{name}_spare"
     try:
-        # Repeating the existing grants changes nothing, but fails early if this user could not restore them.
+        # Grant the routine's existing privileges again. That changes nothing, but fails before anything is dropped if
+        # this user would be unable to restore them afterwards.
         _copy_grants(session, name, name)
     except pymysql.Error as error:
         if version is None or code_of(error) not in DENIED:
@@ -157,7 +179,8 @@ def _replace(session: MySQLSession, kind: str, name: str, statement: str, versio
     _copy_grants(session, name, spare)
     if version is None or version < _version(statement):
         run_with_short_waits(session, f"DROP {kind} IF EXISTS {name}")
-        # The migrate() of 0.3.0 may have recreated the old definition since the DROP. Fail instead of keeping that.
+        # Omit IF NOT EXISTS. A concurrent migrate() of zkfence 0.3.0 may have recreated the old definition since the
+        # DROP, and the upgrade must then fail instead of silently keeping that definition.
         run_with_short_waits(session, statement.replace(" IF NOT EXISTS", "", 1))
     _copy_grants(session, spare, name)
     run_with_short_waits(session, f"DROP {kind} {spare}")

@@ -174,10 +174,11 @@ class Keys:
         return self.bodies + new_version(stamp)
 
     def resolve(self, body: Body) -> Body | None:
-        """Return the same body under this store's prefix, or ``None`` if it is not a body of this resource.
+        """Return ``body`` with its key moved to this receiver's prefix, or ``None`` if it is not this resource's body.
 
-        A pointer contains the full key of its body. In a store that was copied to another prefix, that key still has
-        the original's prefix. The original store may be in use, so its objects must not be touched.
+        A pointer contains the full key of its body. If the objects were copied from another prefix, the copied pointer
+        still names the body under the original prefix. Another receiver may still be using that prefix, so this one
+        must read and delete only its own copy.
         """
         after_prefix = self.bodies[self.bodies.rindex("/.zkfence/") :] + body.version
         if VERSION.fullmatch(body.version) and body.key.endswith(after_prefix):

@@ -1,8 +1,12 @@
 """Executes steps on the asyncpg connection behind SQLAlchemy's DB-API adapter.
 
-The adapter begins a transaction before its first statement, and both it and asyncpg assume that the transaction lasts
-until the adapter ends it. If either were wrong, later statements would commit on their own. So transactions begin
-through the adapter, and `Asyncpg._exchange` resets both when one has ended.
+The adapter begins a transaction before its first statement. The adapter and asyncpg each keep a record of that
+transaction, and assume that it lasts until the adapter ends it. This module sends COMMIT and ROLLBACK directly, so
+`Asyncpg._exchange` clears both records whenever the server reports that no transaction is open. Otherwise the adapter
+would not begin a new transaction, and the ORM's later statements would run in autocommit mode.
+
+A block's transaction is begun through the adapter, so that both records exist when the user's statements run. Only
+`Lookup`, whose connection the ORM never uses, sends BEGIN directly, to choose the isolation level.
 """
 
 from __future__ import annotations
@@ -24,7 +28,8 @@ from ._steps import Commit, Reconnect, Result, Send, Statement, Step
 
 _ADAPTER_NAMES: Final = ("_execute_mutex", "_handle_exception", "_start_transaction", "_transaction")
 _CONNECTION_NAMES: Final = ("_get_statement", "_protocol", "_top_xact")
-# The parameter and result types of each query, by connection. The server holds no prepared statement for them.
+# Caches asyncpg's description of each query (its parameter and result types) by connection, which saves a round trip
+# per execution. The cache is only in the client: the query is sent again as an unnamed statement each time.
 _described: Final[WeakKeyDictionary[Any, dict[str, Any]]] = WeakKeyDictionary()
 
 
@@ -53,7 +58,8 @@ class Asyncpg:
         unconfirmed = []
 
         # If the wait for a synchronous standby is cancelled, the server only warns, and reports the COMMIT as
-        # successful. Collect that warning, as `detect_disconnect` does for psycopg.
+        # successful, although a failover could still lose it. Collect that warning and raise `ConnectionLost` below, so
+        # that the outcome is looked up. `detect_disconnect` does the same for psycopg.
         def on_notice(connection: object, notice: Any) -> None:
             if notice.server_source_function == "SyncRepWaitForLSN":
                 unconfirmed.append(notice.message)
@@ -81,7 +87,11 @@ class Asyncpg:
 
     @contextlib.asynccontextmanager
     async def _exchange(self, *, interruptible: bool) -> AsyncGenerator[None, None]:
-        """Wait for any statement in flight. Close the connection if a failure leaves its state unknown."""
+        """Use the connection exclusively, after waiting for any statement that the adapter has in flight.
+
+        An error from the server leaves the connection open, and so does the task's cancellation if ``interruptible`` is
+        true. Any other failure closes the connection, because its state is then unknown.
+        """
         async with self._adapter._execute_mutex:
             with converted_errors(self._connection):
                 try:
@@ -99,13 +109,16 @@ class Asyncpg:
 
     def _forget_transaction(self) -> None:
         self._adapter._transaction = self._connection._top_xact = None
-        if hasattr(self._adapter, "_started"):  # SQLAlchemy 2.0
+        # SQLAlchemy 2.0 also records the open transaction in this flag, which later versions do not have.
+        if hasattr(self._adapter, "_started"):
             self._adapter._started = False
 
     async def _execute(self, statement: Statement) -> Result:
-        """Send an unnamed statement, which is safe behind a transaction pooler, and bypass the user's codecs.
+        """Execute a statement through asyncpg's private API.
 
-        asyncpg's public methods can do neither without an additional round trip for every execution.
+        The statement is unnamed, because behind a transaction pooler a named one may not exist on the next
+        transaction's server connection. It also bypasses any type codecs that the user has registered, which could
+        change the values. asyncpg's public methods can do neither without an additional round trip for every execution.
         """
         query = query_of(statement, lambda number, value: f"${number}::{'bytea' if type(value) is bytes else 'text'}")
         connection, known = self._connection, _described.setdefault(self._connection, {})
@@ -115,8 +128,8 @@ class Asyncpg:
                 query, None, named="", use_cache=False, ignore_custom_codec=True, record_class=asyncpg.Record
             )
             state.mark_unprepared()
-            # A statement without parameters can have values in its text, such as a block's transaction id, so caching
-            # those would fill the cache with entries that are never used again.
+            # Cache only statements with parameters. The others can have values in their text, such as a block's
+            # transaction id, and would fill the cache with entries that are never used again.
             if statement.parameters is not None:
                 known[query] = state
         rows, tag, _ = await connection._protocol.bind_execute(state, statement.parameters or (), "", 0, True, None)
@@ -128,7 +141,11 @@ def _raw(value: object) -> bytes | None:
 
 
 class Lookup:
-    """Looks up an outcome on a new connection of the engine, whose TLS context and credentials libpq cannot use."""
+    """Executes the steps that look up a transaction's outcome after the ORM's asyncpg connection was lost.
+
+    It opens a new connection with the SQLAlchemy engine's settings. Connecting with psycopg is not an option, because
+    libpq cannot use the TLS context and credentials that the engine passes to asyncpg.
+    """
 
     def __init__(self, pool: Any) -> None:
         self._pool = pool
@@ -137,7 +154,9 @@ class Lookup:
     async def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):
             await self.finish()
-            try:  # in a separate pool, because the engine's may be exhausted or hold broken connections
+            # Connect through a new pool with the same settings, because the engine's pool may be exhausted or hold
+            # broken connections.
+            try:
                 self._pooled = await greenlet_spawn(self._pool.recreate().connect)
             except Exception as error:
                 raise Unreachable(as_psycopg(error)) from error
