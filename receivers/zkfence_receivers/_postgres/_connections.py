@@ -46,7 +46,8 @@ T = TypeVar("T")
 DatabaseArg: TypeAlias = "ConnectionPool[Any] | Connection | str"
 
 PREPARE_AFTER: Final = 5  # psycopg's default
-# Prepared statements stay disabled until `probe` has ruled out a transaction pooler.
+# prepare_threshold=None disables prepared statements, which are unsafe behind a transaction pooler such as PgBouncer
+# (see `note_probe`). `OwnConnections.take` enables them once `probe` has shown that there is no such pooler.
 _OWN_OPTIONS: Final[dict[str, Any]] = {"autocommit": True, "prepare_threshold": None}
 # Detect an unreachable server within 20 to 25 seconds. By default, the kernel retransmits for 15 minutes and waits two
 # hours for a response.
@@ -96,13 +97,17 @@ class PooledConnections(ConnectionSource):
         self._own_session: WeakKeyDictionary[Connection, bool] = WeakKeyDictionary()
 
     def take(self) -> Connection:
-        """Take a connection from the pool, discarding any that is known to be read-only (see `READ_ONLY`).
+        """Take a connection from the pool, closing and skipping those that are known to be read-only (see `READ_ONLY`).
 
-        The pool has at most ``pool_size`` of those, including the ones still being opened, which bounds the loop.
+        At most ``pool_size`` connections are discarded. That number counts all of the pool's connections, including
+        those still being opened, so the next one is new. If that one is read-only too, the server itself still is, and
+        the connection is returned anyway, so that the request does not loop indefinitely.
         """
         connection = self._take_probed()
         for _ in range(self._pool.get_stats()["pool_size"] if connection in READ_ONLY else 0):
-            connection.pgconn.finish()  # close() may return it to the pool instead
+            # Close the libpq connection directly, so that the pool replaces it. If the pool has close_returns=True,
+            # connection.close() would only put the connection back, still open.
+            connection.pgconn.finish()
             self._pool.putconn(connection)
             connection = self._take_probed()
             if connection not in READ_ONLY:
@@ -284,7 +289,9 @@ def may_prepare(connection: Connection | AsyncConnection) -> bool:
 
 
 def probe(connection: Connection) -> bool:
-    """Inspect a connection before its first use; see `note_probe`."""
+    """Query a connection before its first use, and return whether it has a dedicated server process, which makes
+    prepared statements safe. Also adds it to `READ_ONLY` if the server is read-only. Returns false if the query fails.
+    """
     try:
         [found] = send(connection, PROBE)
         connection.commit()
@@ -310,13 +317,21 @@ class BorrowedConnection:
         self._connections = connections
         self._connection: Connection | None = None
         self._autocommit = False
-        self._user: bytes | None = None  # the session's user before a block, while its role must still be reset
+        # Not None while the session's role must still be reset, because the user's block may have changed it. The value
+        # is the session user at the start of the block. Comparing it at commit detects SET SESSION AUTHORIZATION, which
+        # `ROLE_AT_COMMIT` does not undo.
+        self._user: bytes | None = None
 
     def get(self) -> Connection:
         return self._connection or self._take(self._connections.take)
 
     def lend(self, connection: Connection) -> Connection:
-        """Return the connection object that the user's block receives."""
+        """Return the connection object to yield to the user's ``transaction()`` block.
+
+        That is an alias, which is disabled when the block ends (see `alias_of`), unless the user gave the receiver a
+        single connection, which must stay usable. If the receiver opened the connection, this also notes that its role
+        must be reset after the block.
+        """
         self._user = None if self._connections.borrowed else session_user(connection)
         return connection if isinstance(self._connections, SingleConnection) else alias_of(connection)
 
@@ -360,7 +375,9 @@ class BorrowedConnection:
                     connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     connection.rollback()
-                if self._user is not None:  # a rollback does not undo a SET ROLE that the block itself committed
+                # The role was not fully reset at commit, or the block was rolled back. A rollback is not enough: if the
+                # user's SQL ran SET ROLE and then its own COMMIT, the session still has that role.
+                if self._user is not None:
                     connection.autocommit = True
                     send(connection, RESET_ROLE)
                     self._user = None
@@ -386,9 +403,10 @@ class BorrowedConnection:
 
 
 def connect_if_extra(limit: ConnectionLimit, slot: Slot, connect: Callable[[], object]) -> None:
-    """Connect now if the request has an *extra* slot, which it got only because the connection limit had risen.
+    """Connect now if the request's slot is *extra*: granted while `ConnectionLimit` had temporarily raised its limit.
 
-    The server may reject that additional connection. The request then waits for another slot instead of failing.
+    The server may have no room for that additional connection. Connecting before the request has done anything else
+    lets it give up the slot and wait for another one, instead of failing.
     """
     while slot.is_extra:
         with contextlib.suppress(Unreachable):

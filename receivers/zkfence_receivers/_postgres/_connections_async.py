@@ -82,7 +82,9 @@ class PooledConnections(ConnectionSource):
     async def take(self) -> AsyncConnection:
         connection = await self._take_probed()
         for _ in range(self._pool.get_stats()["pool_size"] if connection in READ_ONLY else 0):
-            connection.pgconn.finish()  # close() may return it to the pool instead
+            # Close the libpq connection directly, so that the pool replaces it. If the pool has close_returns=True,
+            # connection.close() would only put the connection back, still open.
+            connection.pgconn.finish()
             await self._pool.putconn(connection)
             connection = await self._take_probed()
             if connection not in READ_ONLY:
@@ -232,7 +234,10 @@ class BorrowedConnection:
         self._connections = connections
         self._connection: AsyncConnection | None = None
         self._autocommit = False
-        self._user: bytes | None = None  # the session's user before a block, while its role must still be reset
+        # Not None while the session's role must still be reset, because the user's block may have changed it. The value
+        # is the session user at the start of the block. Comparing it at commit detects SET SESSION AUTHORIZATION, which
+        # `ROLE_AT_COMMIT` does not undo.
+        self._user: bytes | None = None
 
     async def get(self) -> AsyncConnection:
         return self._connection or await self._take(self._connections.take)
@@ -283,7 +288,9 @@ class BorrowedConnection:
                     await connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     await connection.rollback()
-                if self._user is not None:  # a rollback does not undo a SET ROLE that the block itself committed
+                # The role was not fully reset at commit, or the block was rolled back. A rollback is not enough: if the
+                # user's SQL ran SET ROLE and then its own COMMIT, the session still has that role.
+                if self._user is not None:
                     await connection.set_autocommit(True)
                     await send(connection, RESET_ROLE)
                     self._user = None

@@ -1,6 +1,8 @@
-"""What the protocol reads from a connection or an error, for each driver that an ORM may use.
+"""Hides the differences between the drivers that an ORM may use: psycopg 3, psycopg2 and asyncpg.
 
-The protocol handles only psycopg's errors. Those of psycopg2 and asyncpg are converted by their SQLSTATE.
+These functions read a connection's state, convert errors and rewrite query placeholders. The rest of the PostgreSQL
+receiver catches only psycopg 3's exceptions, so an error of the other two drivers is converted to the psycopg 3
+exception with the same SQLSTATE.
 """
 
 from __future__ import annotations
@@ -33,9 +35,10 @@ def wrong_driver(connection: object, alternative: str) -> TypeError:
 
 
 def status_of(connection: Any) -> TransactionStatus:
-    """Return the transaction status, which is ``UNKNOWN`` if the connection is broken.
+    """Return the transaction status of any driver's connection, which is ``UNKNOWN`` if the connection is broken.
 
-    asyncpg reports a failed transaction as ``INTRANS``.
+    asyncpg reports only whether a transaction is open. For its connections, a transaction in which a statement has
+    failed is therefore ``INTRANS``, not ``INERROR``.
     """
     if hasattr(connection, "pgconn"):
         return TransactionStatus(connection.pgconn.transaction_status)
@@ -54,7 +57,11 @@ def is_lost(connection: Any) -> bool:
 
 
 def is_reported_on(connection: Any, setting: str) -> bool:
-    """Return whether the server last reported the setting as ``on``. Performs no I/O."""
+    """Return whether the server last reported the setting as ``on``.
+
+    This performs no I/O: PostgreSQL notifies the client whenever certain settings change, and the driver stores their
+    values. The result is false for a setting that the server does not report.
+    """
     if hasattr(connection, "pgconn"):
         return bool(connection.pgconn.parameter_status(setting.encode()) == b"on")
     if hasattr(connection, "get_parameter_status"):
@@ -63,8 +70,12 @@ def is_reported_on(connection: Any, setting: str) -> bool:
 
 
 def reject_after_end(connection: Any) -> None:
-    """Raise if a statement of the block has ended its transaction. psycopg2 and asyncpg do not notice that, and would
-    run all later statements in autocommit mode. `explain_error` replaces this error with `TransactionEnded`.
+    """Raise if the user's SQL has ended the block's transaction with COMMIT or ROLLBACK. Call this before a statement.
+
+    psycopg2 and asyncpg would not begin a new transaction, so later statements would run unfenced, in autocommit mode.
+    On psycopg 3, the server rejects such writes with ``ReadOnlySqlTransaction`` (see `begin_mode`). The error raised
+    here has that exception as its cause, so that `explain_error` treats both cases alike, and normally raises
+    `TransactionEnded` instead.
     """
     if status_of(connection) is TransactionStatus.IDLE:
         message = "this statement was not sent, because the transaction() block has ended its transaction"
@@ -72,7 +83,10 @@ def reject_after_end(connection: Any) -> None:
 
 
 def driver_error(error: Exception) -> psycopg.Error | None:
-    """Return the underlying driver error as a psycopg error, unwrapping SQLAlchemy and Django exceptions."""
+    """Return the driver's error that ``error`` is or wraps, as a psycopg error, or ``None`` if there is none.
+
+    SQLAlchemy's exceptions have the driver's error in ``orig``, and Django's in ``__cause__``.
+    """
     cause: Any = error if driver_of(error) else getattr(error, "orig", error.__cause__)
     return as_psycopg(cause) if driver_of(unadapted(cause)) else None
 
@@ -84,7 +98,10 @@ def unadapted(error: BaseException) -> BaseException:
 
 
 def as_psycopg(original: Exception) -> psycopg.Error:
-    """Return an equivalent psycopg error. If it is a new one, its cause is ``original``."""
+    """Convert a psycopg2 or asyncpg error to the psycopg error with the same SQLSTATE, with ``original`` as its cause.
+
+    A missing or unknown SQLSTATE gives ``OperationalError``. A psycopg error is returned unchanged.
+    """
     if isinstance(original, psycopg.Error):
         return original
     error = unadapted(original)
@@ -102,7 +119,9 @@ def as_psycopg(original: Exception) -> psycopg.Error:
 
 @contextmanager
 def converted_errors(connection: Any) -> Generator[None, None, None]:
-    """Raise the errors of psycopg2 or asyncpg as `ConnectionLost` or as psycopg errors."""
+    """Convert the errors of psycopg2 or asyncpg to psycopg errors. If ``connection`` is no longer usable, any error
+    becomes `ConnectionLost` instead.
+    """
     try:
         yield
     except Exception as error:
@@ -114,7 +133,9 @@ def converted_errors(connection: Any) -> Generator[None, None, None]:
 
 
 def query_of(statement: Statement, placeholder: Callable[[int, str | bytes | None], str]) -> str:
-    """Return the statement's SQL, with ``placeholder(number, value)`` in place of each parameter."""
+    """Return the statement's SQL for another driver, with each ``%s`` or ``%b`` replaced by the result of
+    ``placeholder(number, value)``. Parameters are numbered from 1.
+    """
     if statement.parameters is None:
         return statement.query.decode()
     numbered = enumerate(statement.parameters, 1)

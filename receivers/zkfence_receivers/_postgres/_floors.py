@@ -13,11 +13,14 @@ from ..words import Token
 
 _STALE: Final = REJECTIONS["stale-token"]
 
-# `TRIGGERS_FIRE` is true if both triggers on the marks exist and are enabled. A table that was rebuilt has no triggers,
-# and may have lost rows too, so no mark may be created without them. A transaction with an old snapshot still sees the
-# catalog row of a trigger that was dropped or disabled since. That row's xmax, the id of the transaction that deleted
-# or updated it, is then a committed transaction, so such rows do not count.
-_RECENT_XID: Final = "pg_snapshot_xmax(pg_current_snapshot())::text::bigint"  # for extending xmax to 64 bits
+# pg_xact_status() needs a 64-bit transaction id, but a row's xmax has only the low 32 bits. `TRIGGERS_FIRE` rebuilds
+# the full id by adding the signed 32-bit difference to this recent 64-bit id.
+_RECENT_XID: Final = "pg_snapshot_xmax(pg_current_snapshot())::text::bigint"
+# An SQL condition that is true if both triggers on the marks table exist and are enabled. No mark may be created
+# without them: floors would not be enforced, and their absence suggests that the table was rebuilt, which may have lost
+# marks too. A transaction with an old snapshot still sees the pg_trigger row of a trigger that was dropped or disabled
+# since. The CASE excludes such a row by its xmax, the id of the transaction that deleted or updated it: if that
+# transaction has committed, the row is outdated.
 TRIGGERS_FIRE: Final = f"""(SELECT count(*) = 2 FROM pg_trigger WHERE tgrelid = to_regclass({{marks_literal}})
             AND tgname IN ('check_floor', 'keep_written') AND tgenabled IN ('O', 'A')
             AND CASE WHEN xmax = 0 THEN true ELSE 'committed' IS DISTINCT FROM pg_xact_status(({_RECENT_XID}

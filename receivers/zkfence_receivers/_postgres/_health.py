@@ -16,9 +16,10 @@ from ._steps import Send, Statement, Steps
 
 
 def trial_commit(protocol: PostgresProtocol) -> Steps[None]:
-    """Commit a transaction that inserts a mark and rolls the insertion back to a savepoint, so that it leaves no row.
+    """Check that the server can commit a write. Like `trial_block`, and for the same reason, this leaves no row behind.
 
-    The insertion still writes WAL, so the commit waits for the disk and for synchronous standbys, as a worker's does.
+    The transaction inserts a mark, rolls back to a savepoint and commits. The insertion is still in the write-ahead
+    log, so COMMIT waits for the disk and for synchronous standbys, as a worker's COMMIT does.
     """
     insert = protocol.tables.reserve(f"{RESOURCE}-{os.urandom(8).hex()}", Mark(Token(2**63 - 1), None, LOCK, ""))
     durable, save, undo = (each.encode() for each in (f"SELECT {KEEP_DURABLE}", "SAVEPOINT s", "ROLLBACK TO s"))

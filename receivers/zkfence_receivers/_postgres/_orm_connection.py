@@ -112,5 +112,7 @@ class JoinedConnection:
         return BorrowedConnection(OwnConnections(self._executor.conninfo, 0))
 
     def _roll_back(self) -> None:
-        with contextlib.suppress(psycopg.Error, ConnectionLost):  # the server rolls back if the connection is broken
+        # A failed rollback can be ignored: the connection is then broken, and the server rolls back the transaction
+        # when the session ends.
+        with contextlib.suppress(psycopg.Error, ConnectionLost):
             self._executor.rollback()

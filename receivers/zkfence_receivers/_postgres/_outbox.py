@@ -61,7 +61,9 @@ class OutboxBackend:
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
         with _translated(resource):
             if isinstance(connection, psycopg.Connection):
-                # In pipeline mode, rowcount is not available yet, whereas fetchone() waits for the result.
+                # Use fetchone() instead of rowcount to check whether a row was inserted. The user's block may have put
+                # the connection in pipeline mode, where rowcount is not set until the result arrives. fetchone() waits
+                # for it.
                 return self.execute(connection, _ADD, key, body, to_ascii(resource)).fetchone() is not None
             if resource not in resources_fenced_by(connection):
                 return False
@@ -91,9 +93,10 @@ class OutboxBackend:
 
 @contextmanager
 def _translated(resource: str) -> Generator[None, None, None]:
-    """Translate a driver's error, and keep it as the cause.
+    """Raise a driver's error as a `ReceiverError`, with the driver's error as its direct cause.
 
-    If the connection was lost, `explain_error` needs that cause to check whether a newer holder has taken over.
+    For `ConnectionLost`, the cause is therefore the error that it wraps. After a lost connection, `explain_error`
+    checks whether a newer holder has claimed the resource only if it finds a driver's error in ``__cause__``.
     """
     try:
         yield

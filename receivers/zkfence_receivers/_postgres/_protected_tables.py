@@ -99,8 +99,11 @@ _CREATE: Final = f"""
             CASE event WHEN 'truncate' THEN {{whole}} WHEN 'insert' THEN new_name ELSE old_name END,
             CASE event WHEN 'truncate' THEN {{whole}} WHEN 'delete' THEN old_name ELSE new_name END, {{template}});
     END LOOP;"""  # noqa: S608
-# Selects each top-level protected table, its triggers' arguments, any missing or disabled triggers, and whether
-# the only ones are the TRUNCATE triggers that new partitions lack.
+# Selects one row for each protected table, which also covers its partitions and other child tables. The columns are:
+# the table's name; the arguments of its triggers (the resource template and the audit flag); a description of all
+# missing or disabled triggers; and whether every INSERT, UPDATE and DELETE is still checked. That last column is true
+# if all triggers are enabled, or if only TRUNCATE triggers on child tables are missing, as on a partition that was
+# added after the table was protected.
 _LIST: Final = f"""
     WITH RECURSIVE ours AS (
         SELECT tgrelid, tgname, tgargs, tgenabled FROM pg_trigger JOIN pg_proc AS p ON p.oid = tgfoid

@@ -20,17 +20,19 @@ from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, Pos
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less than 2**30
-# Selects a row if the schema has floors. It looks for the trigger's function instead of the table, so that a dropped
-# table causes an error, and is not mistaken for a schema from before floors existed.
+# Selects a row if the schema supports floors, which those created by older versions do not. It looks for the function
+# check_floor, which is created together with the floors table and survives if that table is dropped. Reading a dropped
+# table then fails, instead of being treated as "no floors", which would accept stale tokens.
 _HAS_FLOORS: Final = """
     SELECT FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname = 'check_floor'"""
-# Wraps a query so that it fails on a standby, which cannot assign a transaction id. A proxy can send any single
-# statement to a standby, whose mark and data may be outdated.
+# Wraps a query so that it fails on a standby: there it calls pg_current_xact_id(), which raises an error during
+# recovery. A load-balancing proxy can send any statement to a standby, whose mark and data may be outdated, so the
+# check must be part of the statement that reads them.
 _VERIFIED: Final = b"SELECT r.*, CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id() END FROM (%b) AS r"
-# For `check_routing`. A proxy that balances load treats `_PLAIN_READ` as an ordinary read, and may send it to a
-# standby, where it returns "on". Pgpool-II chooses the server for reads at random, once for each session, so the check
-# tries several sessions.
+# For `check_routing`. A load-balancing proxy treats `_PLAIN_READ` as an ordinary read, and may send it to a standby,
+# where it returns "on". Pgpool-II picks the server for reads at random, once for each session, so the check repeats the
+# query after reconnecting, `_SESSIONS_SAMPLED` times.
 _PLAIN_READ: Final = Statement(b"SELECT current_setting('transaction_read_only')")
 _STANDBYS: Final = Statement(b"SELECT FROM pg_stat_replication")
 _UNLESS_REPLICA: Final = b" WHERE current_setting('session_replication_role') <> 'replica'"
@@ -59,7 +61,11 @@ class PostgresProtocol:
             raise translate("", error) from error
 
     def check_routing(self) -> Steps[None]:
-        """Raise `UnsafeStore` if a proxy sends plain queries to a standby. The primary must accept writes."""
+        """Raise `UnsafeStore` if a proxy sends ordinary reads to a standby.
+
+        Call this only after verifying that the primary accepts writes: it recognizes a standby by
+        ``transaction_read_only = on``, which a read-only primary reports too.
+        """
         try:
             for _ in range(_SESSIONS_SAMPLED if (yield from self.query("", _STANDBYS)) else 0):
                 yield Reconnect()
@@ -191,8 +197,9 @@ class PostgresProtocol:
         try:
             stamps, claims = {resource: request.stamp}, [request] if request.action in CLAIMS else []
             [locked] = yield from lock(tables, self.settings, stamps, "READ COMMITTED", claims=claims, lookup=retrying)
-            # A retry locks the row in READ WRITE mode, so that even in a frozen database it can find out that the first
-            # attempt was applied. It must not change anything there, so restore the default mode.
+            # An operator may have made the database read-only with default_transaction_read_only. A retry must still
+            # lock the row to find out whether the first attempt was applied, so `lock` began this transaction as READ
+            # WRITE. Switch back to the default access mode, so that the retry cannot change such a database.
             if retrying:
                 yield Send((_RESPECT_FREEZE,))
             decision = request.judge(locked.mark, data_present=locked.data_present)

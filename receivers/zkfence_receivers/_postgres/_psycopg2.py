@@ -27,13 +27,18 @@ class Psycopg2:
     def send(self, step: Send) -> list[Result]:
         with converted_errors(self._connection):
             if status_of(self._connection) is TransactionStatus.IDLE:
-                # psycopg2 tracks the transaction itself, and does not notice a COMMIT that was sent as a statement.
-                # Reset that state, or it would send no BEGIN.
+                # The server has no open transaction, but psycopg2 may assume that it has: it tracks that state itself,
+                # and misses a COMMIT that was executed as SQL. It would then send no BEGIN, and the statements below
+                # would run in autocommit mode. rollback() resets its state.
                 self._connection.rollback()
             return [self._execute(statement) for statement in step.statements]
 
     def commit(self, step: Commit) -> list[Result]:
-        """Commit in a second round trip, because psycopg2 does not notice a COMMIT statement."""
+        """Run the step's check, and then commit in a second round trip.
+
+        On psycopg 3, both are sent as one SQL string. psycopg2 would miss a COMMIT that is executed as SQL, and assume
+        that the transaction is still open, so its ``commit()`` method must be called.
+        """
         check = Commit(step.check + b", current_setting('synchronous_standby_names')")
         results, connection = self.send(check.send(commit=False)), self._connection
         earlier, connection.notices = connection.notices, []
@@ -45,8 +50,10 @@ class Psycopg2:
         for notice in notices:
             earlier.append(notice)
             # If the wait for a synchronous standby is cancelled, the server only warns, and reports the COMMIT as
-            # successful. psycopg2 provides only the translated text of a notice, so recognize that warning by its form:
-            # in every language, it has a second line, its DETAIL.
+            # successful, although a failover could still lose it. Raise `ConnectionLost`, so that the caller looks up
+            # the outcome and waits for the standby again. psycopg2 provides only a notice's text, which may be
+            # translated, so recognize that warning by its form: it has a second line (its DETAIL), and it occurs only
+            # if synchronous_standby_names, the last column of the check, is set.
             is_warning = not notice.startswith(("NOTICE", "INFO", "LOG", "DEBUG"))
             if is_warning and "\n" in notice.rstrip() and results[0].rows[0][-1]:
                 raise ConnectionLost(psycopg.OperationalError(notice))
@@ -60,12 +67,18 @@ class Psycopg2:
         return make_conninfo(self._connection.dsn, password=self._connection.info.password or None)
 
     def _execute(self, statement: Statement) -> Result:
-        """Bypass the user's cursor factory, adapters and type casters."""
+        """Execute a statement, and return its values as raw bytes.
+
+        The application may have changed how psycopg2 builds rows and converts values. To be independent of that, this
+        creates a plain cursor with its own type casters, and formats the parameters itself with `_literal`.
+        """
         with extensions.cursor(self._connection) as cursor:
             for caster in (_RAW, BINARY):
                 extensions.register_type(caster, cursor)
             cursor.execute(query_of(statement, _literal))
-            rows = [] if cursor.description is None else cursor.fetchall()  # rows can have no columns
+            # Compare with None: a query such as "SELECT FROM t" returns rows without columns, so its description is
+            # empty.
+            rows = [] if cursor.description is None else cursor.fetchall()
             return Result(
                 [[None if each is None else bytes(each) for each in row] for row in rows], cursor.statusmessage
             )

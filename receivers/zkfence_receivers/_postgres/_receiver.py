@@ -44,27 +44,36 @@ class PostgresReceiver(Receiver):
         with lock as grant, store.transaction("order-7", grant) as connection:
             connection.execute("UPDATE …")
 
-    With a connection string, the receiver opens up to ``max_connections`` (default 10) and reuses them. Further
-    requests wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. The default rises, up to 40, while
-    requests wait and all open blocks are idle in the client. A forked child opens its own connections.
-    Connections are replaced after five minutes, or if they are read-only, and a block's role is reset when it ends.
+    With a connection string, the receiver opens up to ``max_connections`` connections and reuses them. Further requests
+    wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. If you do not set ``max_connections``, the limit is
+    10. It then rises temporarily, up to 40, while requests wait and no open ``transaction()`` block is running a
+    statement, because the waiting requests may occupy the threads that those blocks need to finish.
+
+    The receiver replaces these connections after five minutes, or once it finds them read-only, so that it follows a
+    switchover to another server. It undoes a block's ``SET ROLE`` when the block ends. A forked child opens its own
+    connections.
 
     If you pass a pool or a connection, create it after any fork and close it yourself. Its settings (autocommit, row
-    factory, isolation level) are preserved. Receivers that share a single connection use it one at a time, so a request
-    inside a ``transaction()`` of the same thread raises `StoreBusy`. There is no session state, so transaction poolers
-    such as PgBouncer work.
+    factory, isolation level) are preserved. A single connection serves one request at a time, even if several receivers
+    share it, so a request that a thread makes inside its own ``transaction()`` block raises `StoreBusy`.
 
-    Each request is a transaction that locks the resource's row in the ``marks`` table of ``schema``. The server
-    terminates a transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be
-    longer, for a locked row and then raises `StoreBusy`. Both accept seconds, a string such as ``"30s"``, or a
-    ``timedelta``. The server's timeout does not cover a worker that stalls during a COPY or a large result. In that
-    case a valid claim that has waited for ``lock_timeout`` terminates the session with ``pg_terminate_backend``, which
-    requires the same role or ``pg_signal_backend``, and waits once more.
+    The receiver relies on no session state between transactions, so transaction poolers such as PgBouncer work.
 
-    With ``durability="verify"``, each request checks that ``fsync`` and ``full_page_writes`` are on and that the server
-    is not a standby, and raises `UnsafeStore` otherwise. If the server does not report these settings, the receiver
-    continues with an `UnverifiedStore` warning; see `durability`. ``durability="asserted"`` skips the checks. The
-    receiver overrides ``synchronous_commit = off`` for its transactions.
+    Each claim or change is a transaction that locks the resource's row in the ``marks`` table of ``schema``. The server
+    terminates such a transaction if its client sends nothing for ``idle_timeout``. A request waits up to
+    ``lock_timeout`` for a locked row, and then raises `StoreBusy`. ``lock_timeout`` must be longer than
+    ``idle_timeout``, so that the request outlasts a stalled transaction. Both accept seconds, a string such as
+    ``"30s"``, or a ``timedelta``.
+
+    ``idle_timeout`` does not cover a worker that stalls during a COPY or while receiving a large result. In that case,
+    a claim whose token is not stale waits for ``lock_timeout``, terminates the stalled worker's session with
+    ``pg_terminate_backend``, and waits once more. This requires the same database role as that worker's, or membership
+    in ``pg_signal_backend``.
+
+    With ``durability="verify"``, each claim or change checks that ``fsync`` and ``full_page_writes`` are on and that
+    the server is not a standby, and raises `UnsafeStore` otherwise. If the server does not report these settings, the
+    receiver continues with an `UnverifiedStore` warning; see `durability`. ``durability="asserted"`` skips the checks.
+    The receiver overrides ``synchronous_commit = off`` for its transactions.
 
     Marks are only as durable as the server: a failover to an asynchronous standby can lose them. Writes that bypass the
     receiver are not fenced, unless you `protect` the table.
@@ -73,10 +82,11 @@ class PostgresReceiver(Receiver):
     was changed, or `OutcomeUnknown` if that is uncertain. After a lost response, the receiver reconnects and looks up
     the outcome.
 
-    With a connection string, a request to an unreachable server fails after two attempts, or 20 to 25 seconds. You can
-    override ``tcp_user_timeout`` and ``keepalives_…`` in the string, but not in a service file. On your own
-    connections, set ``tcp_user_timeout`` and ``connect_timeout``: the receiver adds no deadline, and the system default
-    is about 15 minutes.
+    With a connection string, the receiver gives up on an unreachable server after 20 to 25 seconds. A request whose
+    connection fails that way reconnects once, which can take about as long again. To change these times, set
+    ``tcp_user_timeout`` and ``keepalives_…`` in the string; the receiver's defaults override values in a libpq service
+    file. If you pass a pool or a connection, set ``tcp_user_timeout`` and ``connect_timeout`` yourself: the receiver
+    adds no deadline, and the operating system gives up only after about 15 minutes.
     """
 
     def __init__(
@@ -142,9 +152,10 @@ class PostgresReceiver(Receiver):
         self._run(_protected_tables.alter(self._protocol, self.unprotect_sql(table)))
 
     def check(self) -> Durability:
-        """Check the server's settings, as each request does, and return `durability`.
+        """Check the server's settings, as each claim or change does, and return `durability`.
 
-        Raises `UnsafeStore` if a setting is unsafe or the database is frozen, and `StoreFailed` if it is unreachable.
+        Raises `UnsafeStore` if a setting is unsafe, or if ``default_transaction_read_only`` makes the database
+        read-only. Raises `StoreFailed` if the server is unreachable.
         """
         self._run(self._protocol.check())
         return self.durability
@@ -320,26 +331,34 @@ class PostgresHandle(Handle):
                 conn.execute("UPDATE reports SET body = %s WHERE id = 7", [body])
 
         The block commits durably when it exits normally. An exception rolls it back and propagates unchanged, as do
-        psycopg errors at commit, such as a deferred constraint or a serialization failure. Savepoints
-        (``conn.transaction()``) are supported. An explicit COMMIT or ROLLBACK leads to `TransactionEnded`, and later
-        writes are rejected. If the block raises after a commit, a zkfence or driver error becomes `TransactionEnded`,
-        and any other exception gets a note. After the block, the connection's ``commit()`` and ``rollback()`` do
-        nothing, and statements raise `ReceiverError`, unless it is the single connection that you passed.
+        psycopg errors at commit, such as a deferred constraint violation or a serialization failure. Savepoints
+        (``conn.transaction()``) are supported.
+
+        Do not commit or roll back yourself, because that unlocks the mark. If you do, later writes in the block are
+        rejected, and the block raises `TransactionEnded`. If an exception leaves the block after your own commit, it
+        must not look like a rollback: a zkfence or driver error is replaced by `TransactionEnded`, and any other
+        exception gets a note (``add_note``) that reports the commit.
+
+        After the block, statements on ``conn`` raise `ReceiverError`, and its ``commit()`` and ``rollback()`` do
+        nothing. This does not apply if you created the receiver with a single connection, which stays usable.
 
         If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
         applied, and `OutcomeUnknown` if the outcome cannot be determined.
 
-        The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. A
-        worker that has lost its lock by then gets `StaleToken` or ``LockLost``, with the driver's error as the cause.
+        The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. If that
+        happens and the worker has also lost its ZooKeeper lock, the block raises `StaleToken`, or ``LockLost`` if there
+        is no newer claim yet. The driver's error is the cause.
 
-        ``session`` is a SQLAlchemy ``Session`` or ``Connection`` on psycopg 3 or psycopg2, or a Django database
-        connection. Its transaction is fenced and committed, and any error discards its pending changes. See ``zkfence
-        docs orm`` for objects that were loaded earlier, other connections and hooks::
+        To use an ORM, pass as ``session`` a SQLAlchemy ``Session`` or ``Connection`` on psycopg 3 or psycopg2, or a
+        Django database connection. The block then fences and commits that object's transaction, and any error discards
+        its pending changes. ``zkfence docs orm`` explains how the block treats objects that were loaded before it,
+        writes through other connections, and commit hooks::
 
             with handle.transaction(django.db.connection):      # replaces the outermost atomic()
                 Report.objects.filter(pk=7).update(body=body)
 
-        The row is locked before your first statement, so every isolation level is safe. A block may be entered in one
-        thread and exit in another, as in a FastAPI dependency.
+        Every ``isolation_level`` is safe, because the fencing relies only on the lock on the mark's row, which is taken
+        before the block's first statement. A block may be entered in one thread and exit in another, as in a FastAPI
+        dependency.
         """
         return self._receiver._transaction(self._job, session, isolation_level)

@@ -33,7 +33,8 @@ from ._transaction import PostgresBlock, cancel_statement, close_block, explain_
 T = TypeVar("T")
 S = TypeVar("S", bound=AsyncSqlAlchemySession)
 
-_CANCEL_TIMEOUT: Final = 5.0  # seconds
+# Seconds that `PostgresReceiver._abandon` may spend on cancelling a statement. This delays the task's cancellation.
+_CANCEL_TIMEOUT: Final = 5.0
 
 
 class PostgresReceiver(Receiver):
@@ -197,12 +198,16 @@ class PostgresReceiver(Receiver):
                 await runner.finish()
 
     async def _abandon(self, runner: JoinedConnection | BorrowedConnection, block: PostgresBlock) -> None:
-        """Cancel the running statement of a block whose task was cancelled and whose connection is lost.
+        """Cancel a block's running statement from another connection, after its task was cancelled and its own
+        connection became unusable.
 
-        The driver normally does that itself. But anyio also cancels that attempt, so the driver just closes the
-        connection. The server would notice that only after the statement, and keep the marks locked until then.
+        When a task is cancelled, the driver normally asks the server to cancel the statement. But in a cancelled anyio
+        scope, every later ``await`` is cancelled too, including that request, so the driver just closes the connection.
+        The server would notice that only once the statement has finished, and keep the marks locked until then.
         """
-        await runner.finish()  # release the connection first, because a pool may have no other one
+        # Release the block's connection first. Cancelling needs another connection, which a full pool can provide only
+        # after this one is returned.
+        await runner.finish()
         with contextlib.suppress(ReceiverError, TimeoutError):
             async with asyncio.timeout(_CANCEL_TIMEOUT):
                 await self._run(cancel_statement(self._protocol, block))

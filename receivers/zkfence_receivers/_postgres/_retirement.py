@@ -39,7 +39,9 @@ def check_hazards(protocol: PostgresProtocol) -> Steps[None]:
 
 
 def check_triggers(protocol: PostgresProtocol) -> Steps[None]:
-    """Raise unless the tables keep marks and enforce floors."""
+    """Raise if retiring marks would be unsafe: `UnsafeStore` if the schema can lose marks (see `HAZARDS`), and
+    `StoreFailed` if the triggers that enforce floors are missing or disabled.
+    """
     yield from check_hazards(protocol)
     if not (yield from protocol.query("", protocol.tables.statement(f"SELECT WHERE {TRIGGERS_FIRE}"))):
         raise StoreFailed("", NO_TRIGGERS)

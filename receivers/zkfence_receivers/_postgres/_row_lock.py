@@ -23,21 +23,27 @@ from ._steps import Reconnect, Restart, Row, Send, Statement, Steps
 Progress: TypeAlias = tuple[bytes, bytes | None]  # the PID of a COPY, and the bytes that it has processed
 
 READ_FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
-# For `check_replica`. The first column is true if the store has protected tables, or may have floors that this
-# transaction cannot see: only READ COMMITTED is certain to see a new floor. The second is the size of the floors table,
-# which does not depend on the snapshot, and is NULL if the table is empty or missing.
+# For `check_replica`, which must know whether the store depends on triggers. The first column is true if there are
+# protected tables, or if there may be floors that this transaction cannot see: above READ COMMITTED, its snapshot hides
+# floors that were added later, so a floors table of nonzero size is assumed to contain some. The second column is that
+# table's size on disk, which does not depend on the snapshot. Both are NULL instead of false or 0, so that Python can
+# test the raw values for truth. The size is also NULL if the table does not exist.
 _USES_TRIGGERS: Final = """SELECT nullif(size > 0 AND current_setting('transaction_isolation') <> 'read committed'
     OR EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc(quote_ident({name}) || '.protected')), false),
     nullif(size, 0) FROM pg_relation_size(to_regclass({floors_literal})) AS size"""
-# Selects a row if the floor triggers work, or if the schema predates floors and so needs none. The table and the
-# function are looked up in the catalogs, with the same snapshot as the triggers. to_regclass() alone ignores the
-# snapshot, so after a concurrent migration it would find the table while the triggers still seem to be missing.
+# Selects a row if a new mark may be inserted: the triggers that enforce floors are enabled, or the schema predates
+# floors and so has neither the floors table nor the function check_floor. to_regclass() and to_regproc() ignore the
+# transaction's snapshot, so their results are also looked up in pg_class and pg_proc, which obey it, as pg_trigger
+# does. Otherwise, after a concurrent migration, the query could see the new table but not its triggers, and reject a
+# valid claim.
 _MAY_CREATE_MARK: Final = f"""SELECT WHERE {TRIGGERS_FIRE}
     OR NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass({{floors_literal}}))
     AND NOT EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc(quote_ident({{name}}) || '.check_floor'))"""  # noqa: S608
 _REPLICA: Final = "session_replication_role = replica disables floors and protected tables. Unset it, and reconnect"
 _LOCK_ATTEMPTS: Final = 20
-_COPIES: Final = Statement(b"SELECT pid, bytes_processed FROM pg_stat_progress_copy")  # PostgreSQL 14 and later
+# Selects the `Progress` of every running COPY. The view exists only in PostgreSQL 14 and later. On 13, `_copies`
+# ignores the error, so a COPY that is making progress cannot be distinguished from a stalled one.
+_COPIES: Final = Statement(b"SELECT pid, bytes_processed FROM pg_stat_progress_copy")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,18 +66,23 @@ def lock(
 ) -> Steps[list[LockedRow]]:
     """Begin a transaction and lock the marks' rows in the order of ``stamps``, which blocks other requests for them.
 
-    A missing row is inserted if its stamp is given, so that concurrent claims block on it. For an ORM's transaction,
-    ``isolation`` is ``None``, and ``restartable`` is false if it has already run statements. A serialization failure
-    restarts the transaction, and a broken idle connection is replaced once.
+    If a resource has no row and its stamp is not ``None``, a row is inserted, so that concurrent claims block on it. On
+    an ORM's connection, ``isolation`` is ``None``, because the ORM chooses the level. ``restartable`` is false if the
+    ORM's transaction has already run statements, so that it must not be rolled back and begun again. A serialization
+    failure restarts a restartable transaction. A lost connection is replaced once, unless it is an ORM's.
 
-    Raises `StoreBusy` after waiting ``lock_timeout`` in total. If the requests are ``claims`` that the committed marks
-    admit, a stalled session that holds the row is terminated at that point, and the wait is repeated once. A COPY that
-    is making progress is not stalled. To detect that, the wait is interrupted ``idle_timeout`` before its end, to note
-    how far each COPY has come.
+    Raises `StoreBusy` after waiting ``lock_timeout`` in total. ``claims`` are the requests, if they claim their
+    resources. Before a claim gives up, it raises its rejection if it is stale (see `_check_claims`), and otherwise
+    terminates any stalled session that has locked the row. If there was one, a restartable transaction then waits once
+    more; any other still raises `StoreBusy`.
 
-    ``lookup`` means that the caller wants to learn whether an earlier transaction has committed. The rows are then
-    locked in READ WRITE mode, which also works if an operator has *frozen* the database by making read-only its
-    default.
+    A session whose COPY is making progress does not count as stalled. To detect that, the byte counts of all COPY
+    commands are read twice, ``idle_timeout`` apart. A restartable transaction interrupts its wait ``idle_timeout``
+    before the end for the first reading.
+
+    ``lookup`` means that the caller wants to learn whether an earlier transaction has committed. The transaction then
+    begins as READ WRITE, so that it can lock rows even if an operator has made the database read-only with
+    ``default_transaction_read_only``.
     """
     replaced, terminated, resource = False, set(), ""
     copies: set[Progress] | None = None
@@ -101,8 +112,9 @@ def lock(
                 if restartable:
                     continue
                 if copies:
-                    # The timeout has aborted the ORM's transaction, which cannot wait for the row again. Sleep instead,
-                    # to see whether each COPY makes progress.
+                    # The timeout has aborted the ORM's transaction, which cannot be restarted to wait for the row
+                    # again. Sleep instead, on one of the receiver's connections, so that `_terminate_stalled` can see
+                    # which COPY commands have made progress since `copies` was read.
                     yield Send((Statement(b"SELECT pg_sleep(%f)" % settings.idle_timeout),), autocommit=True)
             freed = resource not in terminated and (yield from _terminate_stalled(tables, settings, resource, copies))
             if not (freed and restartable):
@@ -123,10 +135,11 @@ def lock(
 
 
 def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
-    """Raise if a waiting claim is already known to be stale, so that it cannot terminate the current holder's session.
+    """Raise if a waiting claim is already known to be stale, so that it cannot terminate a newer holder's session.
 
-    That is so if its grant is known to be lost, or if the committed mark or floor rejects it. Reading those needs no
-    lock.
+    A claim is stale if the committed mark or floor rejects its token. A claim by a ``transaction()`` block is also
+    stale if its grant is known to be lost or released. Marks and floors are read without locking, so this does not wait
+    for the transaction that has locked the row.
     """
     floors = floors_in((yield from _rows_if_possible(tables.statement(READ_FLOORS))))
     for claim in claims:
@@ -138,10 +151,12 @@ def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
 
 
 def check_replica(tables: Tables, resource: str, server: Row, *, retiring: bool = False) -> Steps[None]:
-    """Raise if ``session_replication_role`` is ``replica``, which skips triggers, and the store depends on triggers.
+    """Raise `UnsafeStore` if ``session_replication_role`` is ``replica``, which skips triggers, and the store depends
+    on triggers: it has floors or protected tables, or the caller is about to raise a floor (``retiring``).
 
-    ``server`` is a row of `SERVER_SETTINGS`. If a mark is inserted, call this afterwards, because the first floor may
-    be raised at any time before that.
+    ``server`` is a row of `SERVER_SETTINGS`. A caller that inserts a mark must call this after the insertion. Otherwise
+    the store's first floor could be raised between this check and the insertion, and a mark below that floor would be
+    accepted, because the trigger that rejects it is skipped.
     """
     if server[4] == b"replica":
         [[needed, has_rows]] = (yield Send((tables.statement(_USES_TRIGGERS),)))[0].rows

@@ -20,11 +20,13 @@ from ._steps import Row, Statement
 MARK_FORMAT: Final = 1
 _NAMES: Final = ("marks", "data", "resets", "outbox", "floors", "write_next")
 
-# Selects the schemas that once had this name. A function's source keeps the schema's name from before a rename.
+# Selects the current name of each schema that was migrated under the receiver's schema name, and then renamed. ALTER
+# SCHEMA ... RENAME does not rewrite function bodies, so its write_next still refers to the marks table by the old name.
 RENAMED: Final = """SELECT nspname FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
         WHERE nspname <> {name} AND proname = 'write_next' AND strpos(prosrc, 'UPDATE ' || {marks_literal}) > 0"""
-# Selects a message for each change to the schema that can lose marks. A renamed schema is not reported if another one
-# has taken its name, because that may be a restored backup.
+# Selects one error message for each condition that can lose marks, or shows that some may be lost: an unlogged table, a
+# table without a primary key, or a renamed schema. A rename is not reported if a schema with the original name and a
+# marks table exists again, because that may be a restored backup.
 HAZARDS: Final = """
     SELECT concat('the table ', c.oid::regclass, ' is unlogged, so a crash or failover empties it. If one has ',
         'happened, restore a backup. Otherwise run ALTER TABLE ', c.oid::regclass, ' SET LOGGED') AS hazard
@@ -313,11 +315,15 @@ class Tables:
 
 @lru_cache
 def _open_template(rows: int, claimed: bool) -> str:
-    """Return the upsert that writes the marks of ``rows`` requests.
+    """Return the upsert that opens a ``transaction()`` block by writing the marks of ``rows`` requests.
 
-    It creates no mark if the resource has data (`Unfenced`), or if the table lacks the triggers that enforce floors.
-    ``claimed`` means that the token has already claimed the resources. A missing or lower mark then shows that the
-    store has lost that claim, so the upsert neither creates nor raises one.
+    It creates no mark if the resource has data without a mark, or if the marks table lacks the triggers that enforce
+    floors. ``claimed`` means that the grant has claimed the resources earlier, as for a handle's block. A missing or
+    lower mark then shows that the store has lost that claim, so the upsert neither creates a mark nor increases its
+    token.
+
+    A request that is skipped returns no row. `open_block` then falls back to locking and checking each mark, which
+    raises the appropriate error, such as `Unfenced`.
     """
     has_mark, has_data = _HAS_ROW.format(table="{marks}"), _HAS_ROW.format(table="{data}")
     return (

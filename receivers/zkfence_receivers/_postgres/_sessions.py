@@ -1,4 +1,8 @@
-"""Keeps a reused connection tied to one block at a time, and to a server that accepts writes."""
+"""Makes the reuse of connections safe.
+
+A ``transaction()`` block must not be able to use its connection after it has ended, or pass its role on to the next
+block. A connection must not stay in use if it leads to a read-only server.
+"""
 
 from __future__ import annotations
 
@@ -20,27 +24,33 @@ from ._steps import AsyncConnection, Connection, Row, Send, Statement, begin_mod
 C = TypeVar("C", "Connection", "AsyncConnection")
 L = TypeVar("L")
 
-# Seconds after which a connection is replaced. After a switchover, the address leads to another server, and an open
-# connection may show no sign of that. This bounds how long the receiver stays on the old one.
+# Seconds after which the receiver replaces a connection that it opened. After a switchover, the host name or address
+# leads to the new primary, but an open connection can stay on the old server without any error. This limits how long
+# the receiver keeps using the old server.
 LIFETIME: Final = 300.0
-# Connections to a standby, or to a database that an operator has *frozen* with default_transaction_read_only. They are
-# not reused, because they would stay read-only after the address has moved or the freeze has ended. They are detected
-# by a query or an error, because poolers cache the parameters that the server reports.
+# Connections to a standby, or to a database that an operator has made read-only with default_transaction_read_only.
+# They are discarded instead of reused, because they can stay read-only after the address has moved to a new primary or
+# the operator has removed the setting. A connection is added when `PROBE` finds it read-only, or when the server
+# rejects a write on it. The settings that the server reports to the driver are not used for this, because a pooler
+# caches them, so they may be outdated.
 READ_ONLY: Final[WeakSet[Connection | AsyncConnection]] = WeakSet()
 ON_PRIMARY: Final = b"/*NO LOAD BALANCE*/ "  # Pgpool-II's prefix for a query that must not go to a standby
 _IS_READ_ONLY: Final = b"pg_is_in_recovery() OR current_setting('default_transaction_read_only')::boolean"
 PROBE: Final = Send((Statement(ON_PRIMARY + b"SELECT pg_backend_pid(), " + _IS_READ_ONLY),))
-# Undoes a block's SET ROLE when the transaction commits. It resets the session's role, and sets the block's role again
-# for this transaction only, so that deferred triggers still run with it. The replication role is only read, because
-# resetting it requires a privilege. If it is "replica", `RESET_ROLE` runs after the block, and the connection is closed
-# if that fails.
+# Columns that are appended to the last SELECT before COMMIT, to undo a block's SET ROLE without another round trip. The
+# first resets the session's role, and then sets the block's role again for this transaction only, so that deferred
+# triggers still run with it. The second only reads session_replication_role, because resetting that requires a
+# privilege, and an error here would abort the transaction. If it is "replica", `RESET_ROLE` runs after the block, and
+# the connection is closed if that fails.
 ROLE_AT_COMMIT: Final = b"""set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0),
     true), current_setting('session_replication_role')"""
 _RESET: Final = b"""RESET SESSION AUTHORIZATION; RESET ROLE; SELECT set_config(name, NULL, false) FROM pg_settings
     WHERE current_setting('session_replication_role') = 'replica'
         AND name = 'session_replication_role' AND source = 'session'"""
 RESET_ROLE: Final = Send((Statement(_RESET),), autocommit=True)
-# psycopg's state that a block may leave unfinished, and that must not reach the next one.
+# When a block ends, `block_mode` copies the attributes of its alias (see `alias_of`) back to the original connection,
+# so that settings such as row_factory persist. These private psycopg attributes are excluded, because a block can leave
+# them in a state that would break the next one, such as an unfinished pipeline or savepoint.
 _NOT_CARRIED: Final = ("_pipeline", "_num_transactions", "_tpc", "_autocommit", "_begin_statement", "_closed", "_pool")
 
 _holding: Final[ContextVar[object]] = ContextVar("zkfence_single_connection", default=False)
@@ -48,7 +58,10 @@ _holding: Final[ContextVar[object]] = ContextVar("zkfence_single_connection", de
 
 @dataclass(slots=True)
 class Turn(Generic[L]):
-    """Serializes the use of a single connection by all its receivers. ``holder`` is a thread or a task."""
+    """The lock of a single connection that the user passed to one or more receivers, which must use it one at a time.
+
+    ``holder`` is the id of the thread, or the task, that is using the connection. ``_id`` identifies that one use.
+    """
 
     lock: L
     holder: object = None
@@ -56,13 +69,16 @@ class Turn(Generic[L]):
 
     def begin(self, me: object) -> None:
         self.holder, self._id = me, object()
-        _holding.set(self._id)  # tasks that the holder starts inherit it
+        # Tasks that the holder starts inherit this context variable, which lets `timeout_for` recognize them.
+        _holding.set(self._id)
 
     def timeout_for(self, me: object, settings: PostgresSettings) -> float:
-        """Return how long the thread or task ``me`` may wait for the connection.
+        """Return how many seconds the thread or task ``me`` may wait for the connection.
 
-        The holder itself would wait forever. A task that the holder has started may be one that its block is waiting
-        for. It must give up before ``idle_timeout``, when the server would terminate the block's session.
+        If ``me`` is already using the connection, it would wait for itself, so it must not wait at all. If ``me`` is a
+        task that was started inside the block that is using the connection, that block may be awaiting ``me``, which is
+        a deadlock too. Such a task gives up after half of ``idle_timeout``, before the server would terminate the
+        block's idle transaction. All others wait for ``lock_timeout``.
         """
         if self.holder == me:
             return 0
@@ -70,10 +86,12 @@ class Turn(Generic[L]):
 
 
 def note_probe(connection: Connection | AsyncConnection, row: Row) -> bool:
-    """Record the result of `PROBE`, and return whether the connection has a dedicated server process.
+    """Evaluate the ``row`` that `PROBE` returned: add a read-only connection to `READ_ONLY`, and return whether the
+    connection has a dedicated server process, which makes prepared statements safe.
 
-    A transaction pooler reports a fake backend PID. Behind one, a prepared statement could run in another session, or
-    resolve to another client's statement.
+    A pooler such as PgBouncer sends the client a made-up process id when it connects, which differs from the result of
+    ``pg_backend_pid()``. Behind a pooler, each transaction may run in a different server session, where the name of a
+    prepared statement is unknown or refers to another client's statement.
     """
     pid, read_only = row
     if read_only == b"t":
@@ -86,10 +104,12 @@ def session_user(connection: Connection | AsyncConnection) -> bytes:
 
 
 def alias_of(connection: C) -> C:
-    """Return a second object for the same connection, which `block_mode` can disable when the block ends.
+    """Return a second Python object for the same database session. `block_mode` disables this alias when the block
+    ends, while the original stays usable.
 
-    It shares the original's prepared statements. It also shares its lock, so that the receiver waits for a statement
-    that is in flight on the alias.
+    The alias is a shallow copy, so both share psycopg's record of prepared statements. They also share the mutex that
+    psycopg holds during each statement, so the receiver's COMMIT or ROLLBACK on the original waits for a statement that
+    another thread or task is still running on the alias.
     """
     alias = object.__new__(connection.__class__)
     _copy_attributes(unwrapped(connection), alias)
@@ -98,16 +118,22 @@ def alias_of(connection: C) -> C:
 
 def _copy_attributes(source: object, target: object, skipped: tuple[str, ...] = ()) -> None:
     target.__dict__ = vars(source) | {name: vars(target)[name] for name in skipped if name in vars(target)}
-    for name, value in state[1].items() if isinstance(state := object.__getstate__(source), tuple) else ():  # __slots__
+    # Also copy attributes stored in __slots__, which vars() omits. If there are any, object.__getstate__ returns
+    # (instance dict, slot values).
+    for name, value in state[1].items() if isinstance(state := object.__getstate__(source), tuple) else ():
         object.__setattr__(target, name, value)
 
 
 @contextlib.contextmanager
 def block_mode(lent: Connection | AsyncConnection, connection: object) -> Generator[None, None, None]:
-    """Run the user's block on ``lent``, the connection object that the block receives.
+    """Wrap the user's ``transaction()`` block. ``lent`` is the connection object that the block receives.
 
-    If that is an alias of ``connection`` (see `alias_of`), it and its cursors are disabled afterwards. Without that, a
-    task that outlives its block could add statements to the transaction of the next one.
+    On psycopg 3, any new transaction inside the block begins as READ ONLY, so that the server rejects unfenced writes
+    after the user's own COMMIT or ROLLBACK.
+
+    If ``lent`` is an alias of ``connection`` (see `alias_of`), its attributes are copied back afterwards, and the alias
+    and its cursors are disabled. This keeps a task that outlives the block from running statements in the transaction
+    of the next block that reuses the connection.
     """
     try:
         with begin_mode(lent, "READ ONLY") if hasattr(lent, "pgconn") else contextlib.nullcontext():
@@ -120,10 +146,12 @@ def block_mode(lent: Connection | AsyncConnection, connection: object) -> Genera
 
 @cache
 def _ended(kind: type) -> type:
-    """Return the subclass that a block's connection object gets when the block ends. It rejects all I/O.
+    """Return a subclass of the connection class ``kind`` that rejects all I/O. `block_mode` disables an alias by
+    assigning this to its ``__class__``.
 
-    psycopg performs all I/O through ``wait``, so results that were already fetched stay readable. Programs call
-    ``commit()`` and ``rollback()`` out of habit, so those do nothing, as on any idle connection.
+    psycopg's connections and cursors perform all I/O through the connection's ``wait`` method, so overriding it rejects
+    new statements, while results that were already received stay readable. ``commit()`` and ``rollback()`` do nothing,
+    as on any connection without an open transaction, because programs often call them routinely after a block.
     """
 
     def reject(*arguments: object, **options: object) -> NoReturn:
