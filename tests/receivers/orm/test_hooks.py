@@ -1,11 +1,12 @@
 """No update is lost if the hooks that track loaded objects have failed or are off.
 
-These tests set that state directly. ``test_shared_process.py`` produces it in a new process, which is slower.
+These tests patch this process. ``test_shared_process.py`` produces the same states in a new one, which is slower.
 """
 
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
 import pytest
+import sqlalchemy.orm
 
 from zkfence_receivers import ReceiverError
 from zkfence_receivers._sql._orm import _sqlalchemy
@@ -23,6 +24,19 @@ def test_no_block_commits_or_starts_after_a_hook_has_failed(db, orm, monkeypatch
     with pytest.raises(ReceiverError, match="cannot detect lost updates"), orm.job({"r": Grant(8)}):
         pytest.fail("the block must not run")
     assert db.things == {1: 0}
+
+
+@only(SyncSession)
+def test_hook_that_fails_outside_a_block_rejects_later_blocks(db, orm, monkeypatch):
+    orm.claim()  # installs the hooks
+    monkeypatch.setattr(SQLALCHEMY, "failure", None)  # a failure is permanent, so restore this after the test
+    with monkeypatch.context() as patch:
+        patch.setattr(sqlalchemy.orm, "loading", None)  # as if SQLAlchemy had renamed the module
+        orm.add(2)
+        orm.end("commit")
+    with pytest.raises(ReceiverError, match="cannot detect lost updates"), orm.job({"r": Grant(8)}):
+        pytest.fail("the block must not run")
+    assert db.things == {1: 0, 2: 2}
 
 
 @only(SyncSession)

@@ -5,10 +5,12 @@
 
 import pickle
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
-from django.db import connections
+from django.db import connections, router
 from django.db.models import F
+from django.db.models.sql.compiler import SQLCompiler
 from sqlalchemy import select
 from sqlalchemy.orm import aliased, contains_eager, selectinload, with_loader_criteria
 from sqlalchemy.orm.attributes import flag_modified, set_committed_value
@@ -235,6 +237,52 @@ def test_django_instance_refreshed_during_claim_is_checked(db, orm):
         thing.refresh_from_db()
     thing.value += 1
     with conflict(), orm.block(*handles):
+        thing.save()
+    assert db.things == {1: 222}
+
+
+@only(Django, on=Postgres)
+@pytest.mark.parametrize("collection", [list, iter])
+def test_partial_refresh_makes_only_its_fields_safe_to_save(db, orm, collection):
+    thing = orm.objects.get()
+    db.take_over("UPDATE things SET value = 222, price = 10")
+    handle = orm.claim(9)
+    with orm.block(handle):
+        thing.refresh_from_db(fields=collection(["price"]))
+        thing.price += 1
+        thing.save(update_fields=["price"])
+    with conflict(), orm.block(handle):
+        thing.save()
+    assert db.sql("SELECT value, price FROM things") == [(222, 11)]
+
+
+@only(Django, on=Postgres)
+def test_bulk_upsert_is_checked_if_reads_are_routed_to_a_replica(db, orm, open_orm, monkeypatch):
+    replica, objects = open_orm(), orm.objects.model.objects
+    routes = SimpleNamespace(db_for_read=lambda *_, **__: replica.alias, db_for_write=lambda *_, **__: orm.alias)
+    monkeypatch.setattr(router, "routers", [routes])
+    thing = objects.get()
+    db.take_over()
+    thing.value += 1
+    with conflict(), orm.block(orm.claim(9)):
+        objects.bulk_create([thing], update_conflicts=True, update_fields=["value"], unique_fields=["id"])
+    assert db.things == {1: 222}
+
+
+@only(Django, on=Postgres)
+def test_query_cache_does_not_hide_a_conflict(db, orm, monkeypatch):
+    cache, execute = {}, SQLCompiler.execute_sql
+
+    def cached(self, *arguments, **options):  # like django-cachalot
+        result = execute(self, *arguments, **options)
+        return cache.setdefault(self.as_sql(), result) if type(self).__name__ == "SQLCompiler" else result
+
+    monkeypatch.setattr(SQLCompiler, "execute_sql", cached)
+    thing = orm.objects.get()
+    with orm.block(orm.claim(7)):
+        thing.save()
+    db.take_over()
+    with conflict(), orm.block(orm.claim(9)):
         thing.save()
     assert db.things == {1: 222}
 

@@ -15,7 +15,7 @@ import anyio
 import psycopg2.extensions
 import psycopg2.extras
 import pytest
-from sqlalchemy import text
+from sqlalchemy import event, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession
 
@@ -124,7 +124,7 @@ def test_block_that_continues_after_a_failed_statement_reports_the_rollback(db, 
     assert db.things == {1: 0}
 
 
-@on(Asyncpg, Asyncio)
+@on(Asyncpg, Asyncio, marks=())
 def test_autocommit_engine_is_rejected(open_orm):
     orm = open_orm(engine_options={"isolation_level": "AUTOCOMMIT"})
     with pytest.raises(TypeError, match="AUTOCOMMIT"), orm.job({"r": Grant(7)}):
@@ -341,7 +341,7 @@ def test_cancellation_at_any_await_commits_all_or_nothing_and_leaves_the_session
     assert n > 5
 
 
-@on(Asyncpg, Asyncio)
+@on(Asyncpg, Asyncio, marks=())
 def test_anyio_cancellation_at_any_await_has_a_note_if_the_block_committed(db, orm):
     """Unlike asyncio, anyio also cancels every later await, including those of SQLAlchemy's cleanup."""
     orm.claim(1)
@@ -367,6 +367,31 @@ def test_anyio_cancellation_at_any_await_has_a_note_if_the_block_committed(db, o
         db.store.claim("r", Grant(10 * n + 1))
         assert db.things != {1: 10 * n} or re.search("'r': the block was .*committed", report)
     assert n > 2
+
+
+@on(Asyncpg, Asyncio, marks=())
+def test_cancellation_during_cleanup_after_a_failed_hook_has_a_note(db, orm):
+    handle = orm.claim()
+
+    def hook():
+        asyncio.current_task().cancel()  # takes effect when the connection returns to the pool
+        raise LookupError
+
+    @event.listens_for(orm.engine.sync_engine, "reset")
+    def reset(connection, *_):
+        connection.cursor().execute("RESET ALL")
+        connection.rollback()
+
+    async def work():
+        with pytest.raises(asyncio.CancelledError) as caught:
+            async with handle.transaction(orm.session):
+                await orm.session.execute(text("UPDATE things SET value = 100"))
+        return caught.value
+
+    orm.after_commit(hook)
+    error = orm.runner.run(work())
+    assert db.things == {1: 100}
+    assert "committed" in " ".join(getattr(error, "__notes__", ()))
 
 
 @on(Asyncpg, Asyncio)
@@ -410,8 +435,8 @@ def warn_at_commit(db, options=""):
             FOR EACH ROW EXECUTE FUNCTION warn()""")
 
 
-@on(Asyncpg, Psycopg2, DjangoPsycopg2)
-@pytest.mark.parametrize("options", ["", "USING DETAIL = 'Two are left.'"])
+@on(Asyncpg, Psycopg2, DjangoPsycopg2, marks=())
+@pytest.mark.parametrize("options", [*slow(""), "USING DETAIL = 'Two are left.'"])
 def test_warning_at_commit_does_not_hide_a_delegates_outcome(db, orm, options):
     warn_at_commit(db, options)
     with orm.job({"r": stamp(7, op=None)}):

@@ -5,6 +5,9 @@
 import asyncio
 import contextlib
 import logging
+import os
+import selectors
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import anyio
@@ -82,6 +85,40 @@ def test_anyio_deadline_cancels_the_statement_on_the_server(bench, pooled, monke
 
     asyncio.run(main())
     assert bench.rows == []
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_exit_of_forked_child_does_not_cancel_the_parents_statement(bench):
+    parent, store = os.getpid(), aio.PostgresReceiver(bench.server.dsn, schema=bench.schema)
+
+    async def load(started, finish):
+        async with (
+            store.transaction("r", Grant(1)) as connection,
+            connection.cursor().copy(bench.qualify("COPY {}.rows FROM STDIN")) as copy,
+        ):
+            started.set()
+            await finish.wait()
+            await copy.write_row([1])
+
+    async def main():
+        started, finish = asyncio.Event(), asyncio.Event()
+        loading = asyncio.create_task(load(started, finish))
+        await started.wait()
+        if not (child := os.fork()):
+            sys.exit()  # the runner cancels the child's copy of the task, while the receiver is still open
+        os.waitpid(child, 0)
+        finish.set()
+        async with store:
+            await loading
+
+    try:
+        # Unlike poll, epoll would share its registrations with the child.
+        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.PollSelector())) as runner:
+            runner.run(main())
+    finally:
+        if os.getpid() != parent:
+            os._exit(0)
+    assert bench.rows == [1]
 
 
 @each_client("conninfo")

@@ -1,7 +1,9 @@
 """Requests reach the primary or fail, when an address or a proxy leads to a standby."""
 
+import asyncio
 import contextlib
 
+import psycopg
 import pytest
 
 from tests.tools.postgres_standby import PostgresStandby
@@ -11,7 +13,7 @@ from zkfence_receivers._health import check_health
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.bench import Bench, Grant
-from .tools.clients import add, done, each_client, entered, opened
+from .tools.clients import add, done, each_client, entered, opened, value_of
 from .tools.guard import stamp
 from .tools.splitter import Splitter
 
@@ -80,3 +82,40 @@ def test_health_check_detects_proxy_that_reads_from_standby(bench, standby):
     splitter = Splitter(bench.server.port, standby.port, obeys_hint=True)
     with splitter as proxy, pytest.raises(UnsafeStore, match="Pgpool-II"):
         check_health(bench.open(proxy.dsn))
+
+
+@pytest.mark.slow
+def test_cancelled_block_spares_transaction_with_the_same_id_after_failover():
+    current_id = "SELECT pg_current_xact_id()::text::bigint"
+
+    async def cancel_block(bench, address, promoted, unrelated, stack):
+        async with (
+            opened(bench, "asyncio-conninfo", bench.server.dsn_at(address.port)) as store,
+            store.transaction("r", Grant(7)) as connection,
+        ):
+            block_id = await value_of(connection, current_id)
+            while (unrelated_id := unrelated.execute(current_id).fetchone()[0]) < block_id:
+                unrelated.rollback()
+            assert unrelated_id == block_id
+            unrelated.execute("SELECT pg_advisory_xact_lock(1)")
+            copy = stack.enter_context(unrelated.cursor().copy(bench.qualify("COPY {}.rows FROM STDIN")))
+            stack.callback(copy.write_row, [1])
+            address.target = f"127.0.0.1:{promoted.port}"
+            bench.terminate_backend(connection)
+            with pytest.raises(psycopg.OperationalError):
+                await add(bench, connection, 2)
+            asyncio.current_task().cancel()
+            await asyncio.sleep(0)
+
+    config = {"autovacuum": "off"}  # it would use up transaction ids
+    with (
+        LocalPostgres(config=config) as old,
+        contextlib.closing(Bench(old)) as bench,
+        PostgresStandby(old, config=config) as promoted,
+        Proxy(f"127.0.0.1:{old.port}", PlainLink) as address,
+    ):
+        promoted.promote()
+        with promoted.connect() as unrelated:
+            with contextlib.ExitStack() as stack, pytest.raises(asyncio.CancelledError):
+                asyncio.run(cancel_block(bench, address, promoted, unrelated, stack))
+            assert unrelated.execute(bench.qualify("SELECT n FROM {}.rows")).fetchall() == [(1,)]
