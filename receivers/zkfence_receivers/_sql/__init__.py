@@ -1,7 +1,7 @@
-"""Code shared by the PostgreSQL, MySQL and SQLite receivers.
+"""Code shared by the PostgreSQL, MySQL and SQLite receivers. A *block* is the user's ``with …transaction():`` block.
 
 - ``_after_commit``: reports errors that interrupt or follow a commit.
-- ``_job``: one ``transaction()`` block; its header describes the whole path.
+- ``_job``: runs one block. Its module docstring lists the steps from the call to the COMMIT.
 - ``_lost_responses``: retries requests and determines the outcome of a COMMIT that got no response.
 - ``_open_blocks``: tracks the connections that are inside a block.
 - ``_connection_limit``: queues requests for a connection.

@@ -1,4 +1,8 @@
-"""Reports errors that occur during or after a block's commit, so that the caller does not repeat the block."""
+"""Reports errors that occur during or after the commit of a ``transaction()`` block.
+
+A caller normally takes an exception from the block to mean that it was rolled back, and may run it again. That would
+apply a committed block twice, so these errors must state that it has, or may have, committed.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +18,16 @@ _DATABASE_MODULES: Final = tuple(
 
 
 def report_commit(error: BaseException, ended: TransactionEnded) -> None:
-    """Report that the block has committed, although ``error`` was raised. ``ended`` is the error that states this.
+    """Tell the caller that the block has committed, although ``error`` was raised.
 
-    Callers take zkfence's and the database's errors for a rollback, and would repeat the block, so ``ended`` is raised
-    in their place. Any other error only gets it as a note, so that the program can still catch its own exceptions.
+    ``ended`` is a `TransactionEnded` whose message says so. If ``error`` comes from zkfence, an ORM or a database
+    driver, raise ``ended`` instead, because callers assume that such errors mean a rollback, and would repeat the
+    block. Otherwise add that message to ``error`` as a note and return, so that the program can still catch its own
+    exceptions by type.
     """
     packages = (frame.f_globals.get("__package__") for frame, _ in traceback.walk_tb(error.__traceback__))
-    # asyncpg raises a plain OSError if it cannot connect, so only the traceback shows that it is a database error.
+    # If asyncpg cannot connect, it raises a plain OSError, which `_reports_outcome` does not recognize as a driver's
+    # error. Look for asyncpg in the traceback instead.
     if isinstance(error, OSError) and "asyncpg" in packages:
         raise ended from error
     if _reports_outcome(error):
@@ -29,14 +36,21 @@ def report_commit(error: BaseException, ended: TransactionEnded) -> None:
 
 
 def note_interrupted_commit(error: BaseException, resource: str) -> None:
-    """Add a note if ``error``, raised while a block was committing, is a cancellation or comes from a signal."""
+    """Add a note to ``error``, which was raised while a block was committing, that the block may have committed.
+
+    The note is meant for interruptions, such as a task's cancellation or an exception from a signal handler, which can
+    arrive after COMMIT was sent. Errors of zkfence, an ORM or a driver get no note, because they report the outcome
+    themselves. Nor does TypeError, which zkfence raises for misuse that it detects before it sends COMMIT.
+    """
     if not (_reports_outcome(error) or isinstance(error, TypeError)):
         error.add_note(f"{resource!r}: the block was interrupted while committing, so it may have been committed")
 
 
 def used_after_block() -> ReceiverError:
-    """Return the error for a statement on the connection of a block that has ended. It is not a driver's error, because
-    programs take those for a rollback and retry, while the block may have committed.
+    """Return the error for a statement on the connection of a block that has ended.
+
+    It is a `ReceiverError` rather than one of the driver's exceptions. Programs assume that a driver's exception means
+    a rollback, and would retry a block that may have committed.
     """
     return ReceiverError(
         "",

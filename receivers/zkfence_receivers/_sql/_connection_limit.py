@@ -16,14 +16,18 @@ from .._shared._fork import notice_fork, register_fork_hook
 from ..words import StoreBusy
 
 _DEFAULT_LIMIT: Final = 10
-# The default limit can rise to this. Two processes then still stay below PostgreSQL's default of 100 connections.
+# If the user has not set max_connections, the limit can rise temporarily up to this; see `ConnectionLimit`. Two
+# processes at this ceiling still stay below the 100 connections that a PostgreSQL server allows by default.
 _CEILING: Final = 40
-_CHECK_INTERVAL: Final = 0.1  # seconds
-# The limit rises after this many consecutive checks have found every block idle. Checks are counted instead of time, so
-# that a pause of the whole process does not look like idleness.
+# Minimum number of seconds between two checks of whether the limit should rise (`ConnectionLimit._grow_if_starved`).
+_CHECK_INTERVAL: Final = 0.1
+# The limit rises after this many consecutive checks have found all slots taken and none of them making progress.
+# Counting checks is safer than measuring elapsed time: a pause of the whole process adds time but no checks, so it is
+# not mistaken for a deadlock.
 _IDLE_CHECKS: Final = 5
-# Seconds for which the limit stays normal after an extra connection has failed. This is shorter than the default
-# idle_timeout, so that the limit can rise again before the server terminates blocks that are deadlocked.
+# Seconds for which the limit may not rise again after a request failed to connect while it was raised. The server
+# terminates a block that sends nothing for idle_timeout (10 seconds by default). This pause is shorter, so that there
+# is time for another attempt to resolve a deadlock before that happens.
 _GROWTH_PAUSE: Final = 5.0
 # Requests for one resource run one at a time in the database, so more connections would only wait for its mark.
 _PER_RESOURCE: Final = 3
@@ -33,11 +37,16 @@ class Slot:
     def __init__(self, resources: Collection[str]) -> None:
         self.resources = resources
         self.in_use = False
-        self.is_extra = False  # granted while the limit was raised; see `ConnectionLimit.wait_again`
-        self.deadline = math.inf  # for all waits of a blocking request
+        # True if the slot was granted while the limit was above its normal value. If the request then cannot connect,
+        # it calls `ConnectionLimit.wait_again` instead of failing.
+        self.is_extra = False
+        # The monotonic time at which a waiting thread raises `StoreBusy`. The first wait sets it, so that
+        # `ConnectionLimit.wait_again` does not restart the timeout.
+        self.deadline = math.inf
         self.outer: Slot | None = None
         self.nested: set[Slot] = set()
-        # A block replaces this with a function that returns whether it is open and not waiting for the server.
+        # Returns whether the slot belongs to an open transaction() block that is running the user's Python code, rather
+        # than waiting for the server. The blocking receivers replace this default.
         self.is_idle: Callable[[], bool] = lambda: False
 
 
@@ -45,15 +54,22 @@ _current: Final[ContextVar[weakref.ref[Slot] | None]] = ContextVar("zkfence_slot
 
 
 class ConnectionLimit:
-    """A FIFO semaphore for connections, in which one resource cannot take every slot.
+    """A FIFO semaphore for connections, which also limits the number of slots that one resource can take.
 
-    A request that is nested in another request, even of a different receiver, never waits. Waiting could deadlock,
-    because the outer request may hold the last slot or a contended mark. A request keeps its slot when it reconnects.
+    A request that starts inside another request, such as a read inside a ``transaction()`` block, never waits for a
+    slot, even if the two use different receivers. Waiting could deadlock, because the outer request may hold the last
+    slot, or have locked a mark that the holders of the other slots are waiting for. A request keeps its slot when it
+    reconnects.
 
-    Waiting threads can also deadlock with the open blocks, if those need a thread of the same pool to continue, as in
-    a FastAPI dependency. The default limit therefore rises while blocking requests wait and every block stays idle in
-    the client. It falls back once nothing waits. A slow server never raises it. Blocks that are merely slow look
-    the same as deadlocked ones, so a request must not fail just because the server rejects an extra connection.
+    A thread pool can cause another deadlock. FastAPI, for example, can open a block in a dependency and then needs a
+    thread of its pool to continue that block. If all those threads are waiting for slots, no block can finish and free
+    one. So unless the user has set a limit, it rises while threads are waiting and no open block is running SQL
+    (`_grow_if_starved`). It returns to normal once nothing waits. A slow server does not raise it, because a block that
+    awaits a response counts as running SQL.
+
+    Blocks that are merely slow in their own Python code look the same as deadlocked ones, so the extra connections may
+    be unnecessary. A request therefore does not fail if the server rejects one, but goes back to waiting
+    (`wait_again`).
     """
 
     def __init__(self, limit: int | None, timeout: float, *, enforced: bool = True) -> None:
@@ -69,7 +85,9 @@ class ConnectionLimit:
 
     def reset_after_fork(self) -> None:
         self._lock = threading.RLock()  # a signal handler or a finalizer may make a request
-        self._taken: weakref.WeakSet[Slot] = weakref.WeakSet()  # weak, in case a signal interrupts the release
+        # The slots in use. The references are weak so that, if an exception from a signal handler interrupts `_leave`,
+        # the slot is still freed when it is garbage collected.
+        self._taken: weakref.WeakSet[Slot] = weakref.WeakSet()
         self._waiting: dict[Slot, Callable[[], object]] = {}
         self.limit = self._normal
         self._idle_checks, self._checked = 0, -math.inf
@@ -93,9 +111,12 @@ class ConnectionLimit:
     def wait_again(self, slot: Slot) -> None:
         """Give up an extra slot for which no connection could be opened, and wait at the front of the queue.
 
-        A request with an extra slot must connect before it does anything else, so that it can still go back to waiting.
-        Any failure to connect counts as a full server, because PostgreSQL reports its connection limits without an
-        error code. If the server is in fact down, the request fails once it has a normal slot.
+        An extra slot is one that was granted while the limit was raised. This also resets the limit to normal. A
+        request with an extra slot must connect before it does anything else, so that it has nothing to undo here.
+
+        Callers treat any failure to connect as "too many connections", because the driver provides no error code when
+        PostgreSQL rejects a connection for that reason. If the server is in fact down, the request fails when it tries
+        again with a normal slot.
         """
         ready = threading.Event()
         with self._lock:
@@ -107,7 +128,8 @@ class ConnectionLimit:
 
     def _wait(self, slot: Slot, ready: threading.Event) -> None:
         slot.deadline = min(slot.deadline, time.monotonic() + self._timeout)
-        # Every waiter polls, so in a long queue each does it less often.
+        # Every waiting thread wakes up periodically to call `_grow_if_starved`, although one call per interval is
+        # enough. Lengthen the interval in a long queue, to limit the total number of wake-ups.
         interval = _CHECK_INTERVAL * (1 + len(self._waiting) // _CEILING)
         while not ready.wait(min(interval, slot.deadline - time.monotonic())):
             if time.monotonic() >= slot.deadline:
@@ -132,7 +154,9 @@ class ConnectionLimit:
 
     def _enter(self, slot: Slot, counted: bool) -> bool:
         """Return whether the request may start now. This keeps FIFO order, as freed slots go to waiters first."""
-        notice_fork()  # every request passes here before it takes a connection
+        # In a forked child, drop the parent's slots and pooled connections first, if that has not happened yet. This is
+        # the place for it, because every request passes here before it takes a connection.
+        notice_fork()
         if (reference := _current.get()) and (outer := reference()) and outer.in_use:
             slot.outer = outer
             outer.nested.add(slot)
@@ -173,14 +197,19 @@ class ConnectionLimit:
             self._wake_waiters()
 
     def _grow_if_starved(self) -> None:
-        """Raise the limit if no slot was freed during several checks, and none of them found a request in progress."""
+        """Raise the limit if the requests that hold the slots appear to be deadlocked with the waiting threads.
+
+        That is the case after `_IDLE_CHECKS` consecutive checks between which no slot was freed. Each check must find
+        all slots taken, and each slot either idle (`Slot.is_idle`) or sharing a resource with an idle one.
+        """
         with self._lock:
             if (now := time.monotonic()) < self._checked + _CHECK_INTERVAL:
                 return
             taken = set(self._taken)
             idle = {slot for slot in taken if all(each.is_idle() for each in (slot, *slot.nested))}
             locked = {name for slot in idle for name in slot.resources}
-            # A request for a mark that an idle block has locked waits for that block, not for the server.
+            # A request that is not idle normally shows progress. But if it needs a mark that an idle block has locked,
+            # it cannot continue until that block does, so it counts as stuck too.
             starved = len(taken) >= self.limit and not any(locked.isdisjoint(slot.resources) for slot in taken - idle)
             self._idle_checks, self._checked = self._idle_checks + 1 if starved else 0, now
             if self._idle_checks >= _IDLE_CHECKS:

@@ -1,15 +1,22 @@
-"""One ``transaction()`` block, from the call to its COMMIT. The names in parentheses are PostgreSQL's and MySQL's.
+"""One ``transaction()`` block, from the call to its COMMIT.
 
-1. `Job.of` validates the arguments. With an ORM's session, `_orm.orm_block` wraps the remaining steps, and lends its
-   connection as a `Joined`.
-2. `Job.run` waits for each grant's turn, checks the grant, and numbers one `BlockRequest` per resource.
-3. The store takes a connection within `ConnectionLimit` (``PostgresReceiver._block``, ``TransactionRunner.run``).
-4. It begins a transaction and writes the new marks (``open_block``, ``BlockOpener``), with one conditional upsert if
-   they are admitted at once. Otherwise it locks their rows, waits for the holder, and applies `BlockRequest.admit`.
-5. The user's SQL runs. `OpenBlock` registers the connection, for the outbox and forks, and `Guard` detects ORM writes
-   on other connections.
-6. The store verifies that this transaction is still open, and commits (``close_block``, ``TransactionRunner._close``).
-   If it has ended or the response is lost, `TransactionBlock.resolve` reads the outcome from the marks.
+The steps below describe PostgreSQL and MySQL. Each pair of names in parentheses gives the code for these two stores, in
+that order.
+
+1. `Job.of` validates the arguments. If the user passed an ORM's session, `_orm.orm_block` wraps the remaining steps,
+   which then run on the session's connection (`Joined`).
+2. For each resource, `Job.run` acquires the in-process lock that keeps the grant's requests in order (`Stamps.turn`).
+   It then checks that the grant is not lost or released, and creates a `BlockRequest` with the next request number.
+3. The receiver waits for a slot of its `ConnectionLimit` and takes a connection, unless it uses the ORM's
+   (``PostgresReceiver._block``, ``TransactionRunner.run``).
+4. The receiver begins a transaction and writes the new marks (``open_block``, ``BlockOpener``). Where possible, it
+   first tries a conditional write, which needs no prior read. Otherwise it locks the marks' rows, waiting for any
+   transaction that has locked them, and `BlockRequest.admit` accepts or rejects each request.
+5. The user's SQL runs. `OpenBlock` registers the connection, so that the outbox can verify that it is in a block and a
+   forked child can disconnect it. `Guard` detects ORM writes on other connections, which would not be fenced.
+6. The receiver verifies that the transaction from step 4 is still open, and commits (``close_block``,
+   ``TransactionRunner._close``). If the user's SQL has already ended that transaction, or the response to COMMIT is
+   lost, `TransactionBlock.resolve` determines from the marks whether it committed.
 """
 
 from __future__ import annotations
@@ -101,8 +108,12 @@ class Job:
     ) -> Iterator[C]:
         """Run ``block(requests, *extra)``, a context manager that admits the requests on entry and commits on exit.
 
-        The user's SQL cannot be hashed, so each request normally gets a random nonce. If ``deduplicate`` is true and no
-        other process can share the stamp, the nonce is omitted, so that a repeated op is recognized as a retry.
+        A store recognizes a retry by its request number (op) and the digest of its payload. A block's SQL is not known
+        in advance, so each request normally gets a random nonce as its payload, which makes its digest unique.
+
+        If ``deduplicate`` is true, the payload is empty instead, so that a block that repeats the op of a committed one
+        raises `AlreadyApplied`. The nonce is still used if another process may be numbering requests from the same
+        stamp, because two different blocks could then have the same op.
         """
         first, *others = self._stamps.values()
         with first.turn, ExitStack() as stack:  # unlike ExitStack, a plain "with" is signal-safe

@@ -165,9 +165,12 @@ class TransactionBlock:
 
 @contextmanager
 def annotate_outcome(error: Exception) -> Generator[None, None, None]:
-    """Add a note to ``error``, the user's exception, if `TransactionBlock.resolve` reports a partial commit or an
-    unknown outcome. Without the note, the caller would assume that everything was rolled back. A `RetryableError`
-    is replaced instead, because its handler would repeat the committed statements.
+    """Wrap a call of `TransactionBlock.resolve` that is made because the user's block raised ``error``.
+
+    The caller would assume from ``error`` that everything was rolled back, but the block's own SQL may have committed
+    earlier. If it did, `report_commit` adds a note to ``error`` or raises `TransactionEnded` in its place. If the
+    outcome is unknown, ``error`` gets a note, unless it is a `RetryableError`: then `OutcomeUnknown` is raised in its
+    place, because a retry could repeat committed statements.
     """
     try:
         yield

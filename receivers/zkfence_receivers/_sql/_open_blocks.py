@@ -11,7 +11,9 @@ from typing import Any, Final, Self
 from .._shared._fork import after_fork, notice_fork
 from ..words import ReceiverError
 
-_open: Final[dict[int, OpenBlock]] = {}  # keyed by id(unwrapped(connection))
+# The open blocks, keyed by id(unwrapped(connection)), so that a lookup finds the same block with the driver's
+# connection or with a tracing proxy around it.
+_open: Final[dict[int, OpenBlock]] = {}
 
 
 def unwrapped(connection: Any) -> Any:
@@ -36,7 +38,8 @@ class OpenBlock:
         return self
 
     def __exit__(self, *error: object) -> None:
-        # A child that was forked inside the block must notice that now, or it would end its parent's transaction.
+        # If this process was forked inside the block without Python's fork hooks, as under uWSGI, run
+        # `_disconnect_child` now. Otherwise the child would go on to commit or roll back its parent's transaction.
         notice_fork()
         if not self.inherited:
             del _open[self._key]
@@ -75,7 +78,8 @@ def _disconnect_child() -> None:
         source = getattr(block.connection, "_sock", block.connection)  # PyMySQL has no fileno()
         # SQLite has no socket, and each driver raises a different error for a closed one.
         with contextlib.suppress(Exception), socket.socket(socket.AF_UNIX) as dead:
-            if hasattr(source, "_transport"):  # asyncpg has no fileno() either
+            # An asyncpg connection has no fileno(), so get the socket from its asyncio transport.
+            if hasattr(source, "_transport"):
                 source = source._transport.get_extra_info("socket")
             os.dup2(dead.fileno(), source.fileno(), inheritable=False)
     _open.clear()

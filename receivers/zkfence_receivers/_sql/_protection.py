@@ -65,8 +65,11 @@ class Template:
 
 @dataclass(frozen=True, slots=True)
 class ProtectedTable:
-    """A table with fence triggers. ``resource`` is its template. ``problem`` is set if the protection is broken, and
-    ``warning`` if it has a gap that must not fail a readiness probe.
+    """A table whose triggers check that writes are fenced. ``resource`` is the template for its rows' resource names.
+
+    If ``audit`` is true, unfenced writes are recorded instead of rejected. ``problem`` is set if the protection is
+    broken, which makes ``zkfence check`` fail. ``warning`` describes a smaller gap, such as an unchecked TRUNCATE. It
+    does not fail that command, which deployments may use as a readiness probe.
     """
 
     table: str

@@ -1,11 +1,13 @@
 """The connection pool and write lock of an SQLite receiver.
 
-All connections are closed before a fork. SQLite tracks its file locks per process, and a child inherits that record but
-not the locks. Even a new connection in the child would skip locking and could lose commits, for example when the parent
-closes the database and deletes the WAL that the child is writing to.
+No connection may be open during a fork. SQLite keeps an in-memory record of the file locks that its process holds, and
+a child inherits that record but not the locks. Even a new connection in the child would then skip locking and could
+lose commits, for example when the parent closes the database and deletes the write-ahead log (WAL) that the child is
+writing to. So before a fork, the pool waits briefly for other threads' requests and closes its idle connections.
 
-A fork that skips Python's hooks, as uWSGI's does, leaves the connections open. The child then cannot use the database.
-It cannot close them either, because SQLite would checkpoint and delete the WAL on the basis of that record.
+A connection stays open if it is still in use, or if the fork skips Python's hooks, as uWSGI's does. The child then
+cannot use the database. It must not close the inherited connections either: relying on the inherited record of locks,
+SQLite could checkpoint and delete the WAL that the parent still uses.
 """
 
 from __future__ import annotations
@@ -262,7 +264,10 @@ _held: list[SqlitePool] = []
 
 
 def _leak(connection: Connection) -> None:
-    """Never close an inherited connection. The parent still uses it, and closing it, even at exit, could corrupt it."""
+    """Keep an inherited connection from ever being closed, even at exit, by adding a reference that is never released.
+
+    The parent still uses the same files, and SQLite's clean-up on close could corrupt the database.
+    """
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
 
 

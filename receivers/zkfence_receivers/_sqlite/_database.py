@@ -28,7 +28,9 @@ Files: TypeAlias = "tuple[Identity, ...]"  # the database, -wal and -shm files
 DirectoryState: TypeAlias = "tuple[int, int, int]"  # device, inode, ctime in nanoseconds
 _MIN_DELAY: Final = 0.0005  # seconds; exponential backoff while another process holds the lock
 _MAX_DELAY: Final = 0.002  # short, because a heavily used lock is free only briefly
-_WITNESS_WAIT: Final = 0.5  # seconds to wait for the write lock to add `_tables.ADD_WITNESS`
+# Seconds that `DatabaseFile.create_tables` waits for the write lock to add `_tables.ADD_WITNESS` to an existing
+# database. The wait is short because that addition is optional.
+_WITNESS_WAIT: Final = 0.5
 # Timestamp resolution in nanoseconds: a kernel clock tick, or two seconds on the oldest file systems.
 _CLOCK_TICK: Final = 20_000_000
 _COARSE_TICK: Final = 2 * 10**9
@@ -88,13 +90,18 @@ class DatabaseFile:
                 raise self._unsafe(f"{path} is read-only for this user")
 
     def create_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
-        """Create any missing tables atomically. Raises `UnsafeStore` if they were dropped or have a newer format."""
+        """Create zkfence's tables in one transaction, unless the database already has them.
+
+        Raises `UnsafeStore` if they have an unsupported format, or if one of them is known to have been dropped. A
+        dropped table is not recreated, because without its contents stale tokens could be accepted.
+        """
         if not self.retry(lambda: self.has_tables(connection), self.path, deadline):
             self._run_script(connection, _tables.MIGRATION + _tables.ADD_WITNESS, deadline)
             self.has_tables(connection)
             return
-        # A database from an earlier release lacks the witness, which detects dropped tables. Opening it must not depend
-        # on the write lock, so if adding the witness fails, leave that to the next receiver.
+        # A database from an earlier release lacks the view and triggers that detect dropped tables
+        # (`_tables.ADD_WITNESS`). Adding them needs the write lock, but opening an existing database must succeed even
+        # while another process holds that lock. So ignore a failure: the next receiver to open it tries again.
         with suppress(StoreBusy, sqlite3.Error):
             if _tables.WITNESS not in _tables.objects(connection):
                 self._run_script(connection, _tables.ADD_WITNESS, min(deadline, time.monotonic() + _WITNESS_WAIT))
@@ -109,7 +116,9 @@ class DatabaseFile:
 
         A ``private`` connection is bound to one thread and caches no statements, so an authorizer sees every execution.
         """
-        # Opening a missing or replaced file would delete the old file's WAL, or copy it into the new file.
+        # SQLite finds the write-ahead log by name (PATH-wal). If the database file was deleted or replaced since this
+        # receiver first opened it, that log may still belong to the original. Connecting would then delete the log, or
+        # apply it to the replacement.
         if self._identity is not None and _identity_of(self.path) != self._identity:
             raise self._replaced(self.path)
         connection = sqlite3.connect(

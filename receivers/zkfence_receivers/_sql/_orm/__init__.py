@@ -1,16 +1,18 @@
-"""ORM integration: ``transaction(session)`` for SQLAlchemy and Django on every database (``docs/orm.md``).
+"""Runs PostgreSQL's and MySQL's ``transaction()`` blocks on a SQLAlchemy or Django connection (``docs/orm.md``).
 
-A database supplies a *fence*: a context manager on a driver connection that locks the mark on entry, and verifies and
-commits on exit. This package contains everything that is specific to an ORM.
+The receiver supplies a *fence*: a context manager on the ORM's driver connection. On entry, it locks the marks and
+checks the tokens. On exit, it verifies that the transaction is still open, and commits. An *adapter* enters and exits
+the fence at the right points of one ORM's transaction. This package contains everything that is specific to an ORM.
 
 - ``_block``: the base class of the adapters.
 - ``_dispatch``: selects the adapter and bridges to asyncio. It imports no ORM that the program has not imported.
-- ``_sqlalchemy``, ``_django``: the adapters, which begin, commit and run hooks.
-- ``_sqlalchemy_objects``, ``_django_objects``: check objects that were loaded before the block.
+- ``_sqlalchemy``, ``_django``: the adapters, which begin and commit the ORM's transaction and run its commit hooks.
+- ``_sqlalchemy_objects``, ``_django_objects``: detect lost updates, in which an object that was loaded before the block
+  would overwrite newer values.
 - ``_sqlalchemy_history``: records when and how an object was loaded.
 - ``_sqlalchemy_compare``: compares an object with its row.
-- ``_hooks``: turns the process-wide hooks off, and keeps their failures out of other code.
-- ``_write_guard``: detects writes on other connections.
+- ``_hooks``: the off switch and error handling for the listeners and patches that zkfence installs in an ORM.
+- ``_write_guard``: detects writes that a block makes on other connections, which are not fenced.
 """
 
 from __future__ import annotations

@@ -25,16 +25,22 @@ AUTOCOMMIT: Final = "the SQLAlchemy session is in AUTOCOMMIT mode, where every s
 
 @dataclass(slots=True)
 class Joined:
-    """The ORM's driver connection without any tracer's proxy, as passed to the fence.
+    """The ORM's connection, as an adapter passes it to the fence (both are defined in this package's docstring).
 
-    If ``commits`` is false, an outer transaction commits or rolls back later. The fence sets ``lost`` if it leaves the
-    connection unusable. If it sets ``before_statement``, the adapter calls `check_statement` before each statement.
+    ``connection`` is the driver's own connection, without any tracing proxy around it. If ``commits`` is false, the
+    fence must not commit, because the block is part of an outer or two-phase transaction that ends later.
+
+    The fence sets the next two fields for the adapter. ``lost`` means that the connection is unusable, so the ORM must
+    discard it. ``before_statement`` is a check that the adapter must run, through `check_statement`, before each of the
+    user's statements. PostgreSQL uses it to reject statements after the user's SQL has ended the transaction.
     """
 
     connection: Any
     commits: bool = True
     lost: bool = False
-    owner: Any = None  # SQLAlchemy's Connection
+    # The SQLAlchemy Connection that wraps `connection`, or None under Django. The asyncio code needs it to reach
+    # SQLAlchemy's DB-API adapter, pool and events.
+    owner: Any = None
     before_statement: Callable[[Any], None] | None = None
 
     def __post_init__(self) -> None:
@@ -64,7 +70,9 @@ class OrmBlock(ABC):
         self._joined = Joined(None)
         self._fence: contextlib.AbstractContextManager[object] | None = None
         self._exiting = False
-        self._committed = False  # the whole block, as opposed to a commit inside it
+        # True once the commit at the end of the block has succeeded. A commit() that the user calls inside the block
+        # does not set this; it is recorded in `Guard.ended`.
+        self._committed = False
         self._fence_error: BaseException | None = None  # such as StaleToken; replaces the block's own error
 
     @contextlib.contextmanager
@@ -128,8 +136,9 @@ class OrmBlock(ABC):
     def _note_cancellation(self, error: BaseException) -> None:
         """If the block was cancelled during or after its commit, add a note to ``error`` that it may have committed.
 
-        The first cancellation already gets that note. But anyio cancels every await, so the ORM's cleanup can raise
-        another cancellation, which replaces it.
+        `Job.async_run` adds that note to a cancellation that interrupts the commit. But in a cancelled scope, anyio
+        cancels every later await too. The ORM's cleanup can therefore raise a second cancellation, which has no note
+        and reaches the caller instead of the first.
         """
         interrupted = self._exiting and not isinstance(self._guard.ended, Exception | None)
         if (interrupted or self._committed) and not (isinstance(error, Exception) or hasattr(error, "__notes__")):

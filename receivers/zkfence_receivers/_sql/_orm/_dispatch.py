@@ -161,10 +161,11 @@ def async_block_of(given: Any) -> OpenBlock | None:
 
 
 async def async_driver_connection(given: Any) -> Any:
-    """Return SQLAlchemy's DB-API adapter for an asyncio session or connection, and otherwise ``given`` itself.
+    """Return the DB-API connection behind an ``AsyncSession`` or ``AsyncConnection``, or else ``given`` itself.
 
-    A session defers the SAVEPOINT of ``begin_nested()`` until it needs its connection. This call sends it, so that a
-    statement on the adapter runs inside that savepoint.
+    The result is SQLAlchemy's wrapper around the asyncio driver's connection. After ``begin_nested()``, a session sends
+    the SAVEPOINT only when it next needs its connection. Requesting the connection here triggers that, so a statement
+    that the caller runs on the result is undone if the nested transaction rolls back.
     """
     if hasattr(given, "sync_session"):
         given = await given.connection()

@@ -79,9 +79,12 @@ class DjangoBlock(OrmBlock):
         atomic = transaction.atomic(using=self._connection.alias)
         try:
             atomic.__enter__()
-        except Error as error:  # MySQL closes a connection that was idle for hours, for example waiting for a lock
+        except Error as error:
+            # The server may have closed the connection while it was idle, as MySQL does after some hours, for example
+            # during a wait for the ZooKeeper lock. Close it here too, so that the second attempt reconnects.
             self._connection.close()
-            # Libraries such as query caches wrap atomic() and count its entries, so exit the one that failed.
+            # Libraries such as django-cacheops patch atomic() to track its nesting depth, and count even an entry that
+            # failed. Exit that entry before retrying, or they would treat the retry as a nested block.
             atomic.__exit__(type(error), error, None)
             atomic.__enter__()
         self._atomic = atomic
@@ -136,20 +139,22 @@ class DjangoBlock(OrmBlock):
             try:
                 run_hooks()
             except Exception as error:
-                # Raise a hook's error only after atomic() has exited, because a library that wraps atomic() would take
-                # it for a failed commit.
+                # Save the hook's error, and raise it after atomic() has exited. If it were raised inside that exit, a
+                # library that patches atomic() could conclude that the commit had failed.
                 errors.append(error)
 
         with connection.wrap_database_errors:
             self._commit_fence()
-        # The fence has committed, but libraries that wrap atomic() expect the commit hooks to run inside its exit. That
-        # exit calls commit(), and then set_autocommit(), which runs the hooks. Replace both on this connection:
-        # Django's own would send another COMMIT, and would drop the hooks if the connection has been lost.
+        # The fence has already committed, but Django's atomic() is still open. Libraries that patch atomic(), such as
+        # django-cacheops, expect the on_commit() hooks to run during its exit. That exit calls connection.commit() and
+        # then connection.set_autocommit(), which runs the hooks. Replace both methods for this one exit: the originals
+        # would send another COMMIT, and would drop the hooks if the connection has been lost.
         connection.commit, connection.set_autocommit = lambda: None, finish
         try:
             self._leave_atomic(None)
         finally:
-            # `finish` removes the replacements. If they remain, the exit of atomic() never called set_autocommit().
+            # `finish` removes the two replacements. If they remain, atomic() has exited without calling
+            # set_autocommit(), as it does for a closed connection. Call `finish` now, so that the hooks still run.
             if "commit" in vars(connection):
                 finish(True)
         if errors:

@@ -181,9 +181,12 @@ class SavedObjects:
         primary = getattr(model._meta, "pk_fields", [model._meta.pk])
         names = list({field.attname for fields in (primary, *written.values()) for field in fields})
         query = model._base_manager.filter(pk__in=[each.pk for each in written]).query
-        # A plain QuerySet, because django-modeltranslation's selects other columns than the given ones.
+        # Call values_list() on a plain QuerySet, not on the model's own class of QuerySet. django-modeltranslation
+        # overrides that method to select other columns, which would no longer match ``names``.
         compiler = models.QuerySet(model, query).values_list(*names).query.get_compiler(connection=connection)
-        with connection.cursor() as cursor:  # bypass query caches, which patch the compiler's execute_sql()
+        # Run the SQL on a cursor directly. Query caches patch the compiler's execute_sql(), and a cached result could
+        # hide the change that this check looks for.
+        with connection.cursor() as cursor:
             cursor.execute(*compiler.as_sql())
             found = [dict(zip(names, row, strict=True)) for row in compiler.results_iter([cursor.fetchall()])]
         rows = {tuple(row[field.attname] for field in primary): row for row in found}
@@ -228,7 +231,9 @@ def _with_snapshot(plain_refresh: Callable[..., Any]) -> Callable[..., Any]:
     def refresh_from_db(self: Any, *args: Any, **options: Any) -> Any:
         args = tuple(map(_reiterable, args))
         options = {name: _reiterable(value) for name, value in options.items()}
-        began = time.monotonic()  # another thread may complete a claim between the query and its snapshot
+        # Take the time before the query. If another thread completed a claim while it ran, a later timestamp would make
+        # these values look loaded after the claim, and the lost-update check would skip them.
+        began = time.monotonic()
         result = plain_refresh(self, *args, **options)
         _after_refresh(self, began, *args, **options)
         return result
@@ -246,14 +251,17 @@ def _after_refresh(
 ) -> None:
     _record(instance, fields, _Snapshot(_values(instance), began))
     if instance._state.db and (block := _block_on(instance._state.db)):
-        # An earlier save() in this block may have scheduled its values to be recorded on commit. Override them.
+        # An earlier save() in this block may have registered a commit hook that records the saved values as the
+        # instance's snapshot, which would overwrite the newer one above. Register another hook with the refreshed
+        # values. It runs later, so they take precedence.
         block.snapshot_on_commit(instance, fields)
 
 
 def _captures(method: Any, plain: object, depth: int = 8) -> bool:
-    """Return whether ``method`` is ``plain``, or a closure around it."""
+    """Return whether ``method`` is the function ``plain``, or wraps it through at most ``depth`` nested closures."""
     for cell in (depth and getattr(method, "__closure__", None)) or ():
-        with contextlib.suppress(ValueError):  # the cell is empty
+        # Reading cell_contents raises ValueError if the closure's variable has no value.
+        with contextlib.suppress(ValueError):
             if inspect.isfunction(inner := cell.cell_contents) and _captures(inner, plain, depth - 1):
                 return True
     return method is plain
@@ -304,7 +312,8 @@ def _install() -> None:
     def bulk_create(self: Any, objs: Any, *args: Any, **options: Any) -> Any:
         args = tuple(map(_reiterable, args))
         options = {name: _reiterable(value) for name, value in options.items()}
-        # Django's parameters after objs are batch_size, ignore_conflicts, update_conflicts and update_fields.
+        # An upsert overwrites the update_fields of existing rows, so check those for lost updates. If passed by
+        # position, that argument is args[3], after batch_size, ignore_conflicts and update_conflicts.
         objs, updated = list(objs or ()), (args[3] if len(args) > 3 else options.get("update_fields")) or ()
         _check_bulk_write(self, objs, updated)
         written = [None if each._state.adding else updated for each in objs]
@@ -321,8 +330,9 @@ def _install() -> None:
     for iterable in (ModelIterable, RawModelIterable):
         iterable.__iter__ = _with_query_time(iterable.__iter__)
     ForwardOneToOneDescriptor.get_object = get_object
-    # Libraries such as django-model-utils (FieldTracker) give a model its own refresh_from_db, which calls the method
-    # that they saw on import. That would bypass a patch of the base class, so patch those models too.
+    # Patch refresh_from_db on Model itself, and on each model that has wrapped the original. Libraries such as
+    # django-model-utils (FieldTracker) install such a wrapper when the model is defined. It keeps a reference to the
+    # unpatched method, so it would bypass a patch of the base class alone.
     for model in _with_subclasses(models.Model):
         if _captures(vars(model).get("refresh_from_db"), plain_refresh):
             model.refresh_from_db = _with_snapshot(model.refresh_from_db)

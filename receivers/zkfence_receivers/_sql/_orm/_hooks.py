@@ -1,7 +1,9 @@
-"""The off switch and the error boundary of the process-wide ORM hooks.
+"""The off switch and the error handling of the ORM hooks.
 
-The hooks use private names of the ORMs and run in code that has nothing to do with zkfence. So they record their first
-failure instead of raising it, and the blocks that depend on them raise it later.
+The hooks are the listeners and patches that zkfence installs in Django and SQLAlchemy for the whole process, mainly to
+record when objects are loaded. They use private names of the ORMs, so an ORM upgrade can break them, and they also run
+in code that does not use zkfence. To keep that code working, `Hooks.contained` records a hook's failure instead of
+raising it. `Hooks.require` raises it later, in the ``transaction()`` blocks that depend on the hooks.
 """
 
 from __future__ import annotations
@@ -24,7 +26,11 @@ def enabled() -> bool:
 
 
 class Hooks:
-    """The health of one ORM's hooks. A failure is permanent, because any object may have been recorded wrongly."""
+    """Records the first failure of one ORM's hooks.
+
+    The failure is never cleared. The failed hook may have left any loaded object with a missing or wrong record of its
+    values, so the lost-update check can no longer be trusted in this process.
+    """
 
     def __init__(self, orm: str) -> None:
         self._orm = orm
@@ -39,8 +45,10 @@ class Hooks:
                 raise
             except Exception as error:
                 if type(error).__module__.partition(".")[0] not in ("builtins", self._orm.lower()):
-                    # A changed ORM causes built-in errors or its own. Any other error comes from a signal handler, such
-                    # as Celery's time limit, and belongs to the program.
+                    # A hook that is incompatible with the ORM's version raises a built-in exception, such as
+                    # AttributeError, or one of the ORM's. Assume that any other type was raised by a signal handler
+                    # that interrupted the hook, as for Celery's soft time limit. The program must receive that
+                    # exception.
                     raise
                 self.failure = self.failure or error
 
@@ -56,7 +64,10 @@ class Hooks:
             ) from self.failure
 
     def explain(self, resource: str, error: BaseException) -> None:
-        """Raise a clearer error if ``error`` means that an adapter has used a name that the ORM no longer has."""
+        """Raise a `ReceiverError` about an unsupported ORM version if ``error`` is an AttributeError from this package.
+
+        Such an error most likely means that zkfence has used an attribute that this version of the ORM does not have.
+        """
         if isinstance(error, AttributeError):
             *_, (frame, _) = traceback.walk_tb(error.__traceback__)
             if frame.f_globals.get("__package__") == __package__:

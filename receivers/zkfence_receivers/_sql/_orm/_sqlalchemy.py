@@ -61,8 +61,10 @@ def _listen(listeners: contextlib.ExitStack, target: object, name: str, listener
 
 @contextlib.contextmanager
 def only_this_task(connection: Any, resource: str) -> Iterator[None]:
-    """Reject other tasks' statements while a block ends. One that the driver queued behind COMMIT or ROLLBACK would
-    begin another transaction, which the connection's next user could commit.
+    """Reject statements that other asyncio tasks run on ``connection`` while the current task exits the block.
+
+    The driver would queue such a statement behind the block's COMMIT or ROLLBACK. It would then begin a new, unfenced
+    transaction, which the connection's next user could commit.
     """
     task = asyncio.current_task()
 
@@ -78,7 +80,8 @@ def only_this_task(connection: Any, resource: str) -> Iterator[None]:
 
 class ConnectionBlock(OrmBlock):
     _hooks = SQLALCHEMY
-    # The process-wide hooks track loaded ORM objects, and a Connection loads none.
+    # Run the block even if one of the process-wide hooks has failed (`Hooks.require`). Such a failure affects only the
+    # records of loaded ORM objects, and a Connection, unlike a Session, loads none.
     _needs_hooks = False
 
     def __init__(self, job: Job, given: Any) -> None:
@@ -210,7 +213,9 @@ class SessionBlock(ConnectionBlock):
         session = self._given
         try:
             super()._discard()
-        except InvalidRequestError:  # an after_commit hook has raised, and SQLAlchemy allows no rollback in that state
+        except InvalidRequestError:
+            # SQLAlchemy refuses to roll back a transaction that has committed but is not yet closed. A session is left
+            # in that state if an after_commit listener raises, so finish SQLAlchemy's remaining steps here.
             if self._transaction is None or session.get_transaction() is not self._transaction:
                 raise
             self._committed = self._exiting

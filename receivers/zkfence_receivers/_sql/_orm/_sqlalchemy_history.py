@@ -60,7 +60,8 @@ def began(session: Any) -> float:
 
 def note_begin(session: Any) -> None:
     session._zkfence_began = time.monotonic()
-    # SQLAlchemy numbers its queries as they run, so a lower number identifies a query from before this point.
+    # SQLAlchemy gives each query an increasing number (runid). Take one now, so that `_on_refresh` can recognize rows
+    # of a query that ran before this point but is read later: that query has a lower number.
     session._zkfence_first_query = orm.loading._new_runid()
 
 
@@ -90,7 +91,9 @@ def _on_load(state: Any, context: Any) -> None:
 def _on_refresh(state: Any, context: Any, keys: Iterable[str] | None) -> None:
     history = history_of(state)
     _freeze(state, keys)
-    if not isinstance(context, QueryContext):  # no query ran: a composite or the result of an UPDATE was evaluated
+    # SQLAlchemy also fires this event without a query, when it builds a composite attribute or applies the values of a
+    # bulk UPDATE to loaded objects. There is then no query whose age or filters need recording.
+    if not isinstance(context, QueryContext):
         return
     if query := context.runid:
         history.late |= query < getattr(context.session, "_zkfence_first_query", 0)

@@ -55,10 +55,10 @@ class LoadedObjects:
         self._pending = [(state, key) for state in map(inspect, session.dirty) for key in changed_attributes(state)]
 
     def expire(self) -> None:
-        """Expire all loaded objects, so that the block reloads them. Raises TypeError if any has pending changes.
+        """Expire all loaded objects, so that the block reloads them. Raises TypeError if there are pending changes.
 
-        This replaces `reconcile` if the hooks are off, because nothing is then known about when the objects were
-        loaded.
+        The block calls this instead of `reconcile` if ``ZKFENCE_ORM_HOOKS`` is off. `reconcile` needs the record of
+        when and with which values each object was loaded, and only the hooks provide that.
         """
         session = self._session
         if session.new or session.dirty or session.deleted:
