@@ -1,4 +1,8 @@
-"""An awaitable that also supports ``async with``, and errors for the wrong kind of ``with`` statement."""
+"""Support for using locks in ``with`` and ``async with`` statements.
+
+`Pending` is a coroutine that can be either awaited or used in ``async with``. `BLOCKING_ONLY` and `ASYNC_ONLY` raise a
+helpful error if an object is used with the wrong one of the two statements.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +17,9 @@ C = TypeVar("C", contravariant=True)
 class _WrongStatement(TypeError, AttributeError):
     """The error for ``with`` on an asyncio object, or ``async with`` on a blocking one.
 
-    It is a TypeError, as Python would raise. It is also an AttributeError, because it is raised by an attribute lookup,
-    and ``hasattr`` must return false instead of failing.
+    It is a TypeError, which Python itself raises for an object that does not support the statement. It is also an
+    AttributeError, because `_Unsupported` raises it during an attribute lookup: a check such as ``hasattr(lock,
+    "__aenter__")`` must return false, and ``hasattr`` propagates every other exception.
     """
 
 

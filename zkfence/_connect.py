@@ -39,7 +39,8 @@ _CLOSED_HINT: Final = (
     "A server closes the connection immediately if it is not serving yet, if its TLS settings do not match the "
     "client's, or if this host has reached its maxClientCnxns limit."
 )
-# Appended to every DIGEST-MD5 login failure, because a server in FIPS mode responds as it does to a wrong password.
+# Appended to the message of every DIGEST-MD5 login failure. A server in FIPS mode rejects that mechanism with the same
+# response as for a wrong password, so the client cannot tell the two causes apart.
 _FIPS_HINT: Final = (
     ". If they are correct, the servers may be in FIPS mode, the default in ZooKeeper 3.9.6, which rejects DIGEST-MD5: "
     "start them with -Dzookeeper.fips-mode=false, or use Kerberos, client certificates or digest authentication"

@@ -140,12 +140,17 @@ def holder_with(queue: Sequence[Contender], lock_name: str, expect: Token) -> Co
 
 @dataclass(frozen=True, slots=True)
 class IdleLocks:
-    """The result of `find_idle`.
+    """The result of `find_idle`. A lock is *free* if it has no contenders, and *idle* if it has been free long enough.
 
-    - ``names``: the number of locks in the namespace.
-    - ``lock_names``: the idle locks. None of them was used after the zxid ``last``.
-    - ``undated``: free locks whose last use may have been before or after the cutoff.
-    - ``to_date``: the least recently used free lock that is not idle and has no timestamp since its last use.
+    ZooKeeper records a lock's last use only as a transaction id (zxid). `find_idle` bounds its time by the creation and
+    modification times of nodes, which ZooKeeper records together with their zxids.
+
+    - ``names``: the number of locks in the namespace, including those that do not match the pattern.
+    - ``lock_names``: the idle locks.
+    - ``last``: the highest zxid that is known to be at least ``idle`` seconds old. No idle lock was used after it.
+    - ``undated``: free locks for which the bounds do not show whether the last use was ``idle`` seconds ago.
+    - ``to_date``: the lock on which `tidy` records a timestamp, or ``None``. It is the least recently used free lock
+      that is not idle and whose nodes have not been written since its last use.
     - ``unreadable``: locks that could not be read, and may or may not be idle.
     """
 
@@ -184,7 +189,8 @@ def find_idle(
     names = 0
     free: list[str] = []
     last_used = array("q")  # one zxid per free lock; a list of (name, zxid) pairs would use twice the memory
-    without_timestamp = bytearray()  # one flag per free lock
+    # One flag per entry of `free`: true if none of the lock's nodes has been written since its last use.
+    without_timestamp = bytearray()
     unreadable = []
     for name, lock in _read_locks(session, layout, "*", on_progress):
         names += 1
@@ -208,9 +214,11 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
     """Remove the locks that `find_idle` found, unless they have been used since then. Workers can keep running.
 
     A removed lock is recreated on its next use, with higher tokens, which consumes one of the namespace's 2**32 epochs.
-    ZooKeeper does not record when a lock was last used, so `find_idle` infers that from the timestamps of other
-    changes. This call writes such a timestamp to one of the remaining locks, so that a later run can date all locks
-    that were used before.
+
+    ZooKeeper records the transaction id (zxid) of a lock's last use, but not its time. `find_idle` can tell that the
+    use is old enough only if some node was written after it, and that write is old enough. This call therefore also
+    rewrites a node of the lock ``found.to_date``, if there is one, without changing its data. Once that write is old
+    enough, a later run can recognize every lock that was last used before it as idle.
 
     Safe to interrupt and to repeat. Raises `NotConnected` or `NamespaceDamaged`.
     """

@@ -234,7 +234,11 @@ def _raise_all(
     *,
     dry_run: bool = False,
 ) -> tuple[int, dict[str, Remaining]]:
-    """Raise the epochs of the given locks. Return how many were raised, and the remaining locks by node name."""
+    """Raise the locks above the epoch ``cutoff``. ``nodes`` has the names of their nodes under ``/locks``.
+
+    Return the number of locks that were raised (or would be, in a dry run), and the locks that are busy or failed,
+    keyed by node name. Locks that were already above the cutoff are in neither.
+    """
     count = 0
     remaining = {}
     for batch in in_batches(nodes, on_progress):
@@ -250,7 +254,10 @@ def _raise_all(
 def _raise_batch(
     session: Session, locks: Sequence[str], cutoff: int, *, dry_run: bool = False
 ) -> list[RaiseResult | Remaining]:
-    """Raise the epochs of one batch of locks. A lock that fails yields `Remaining` and does not affect the others."""
+    """Raise one batch of locks above the epoch ``cutoff``, and return one result for each path in ``locks``.
+
+    The result is a `Remaining` if that lock is busy or failed with a `LockError`. The other locks are still raised.
+    """
 
     def steps(lock: str) -> Steps[RaiseResult | Remaining]:
         return (yield from _explain(lock, (yield from raise_lock(lock, cutoff, dry_run=dry_run))))
@@ -265,7 +272,11 @@ def _raise_batch(
 def _raise_as_holder(
     session: Session, layout: Layout, busy: Remaining, cutoff: int, deadline: float
 ) -> RaiseResult | Remaining:
-    """Acquire the lock and raise its epoch while holding it. Return ``busy`` if the deadline passes first."""
+    """Queue for a lock that was in use, and raise it above the epoch ``cutoff`` while holding it.
+
+    ``busy`` is the result of the earlier attempt to raise it. It is returned unchanged if the deadline passes or the
+    session expires first.
+    """
     guid = fresh_id()
     # An operator's default_acl may not include the workers, which must be able to read this node.
     acl = session.inherited_acl(layout) or READ_ACL_UNSAFE

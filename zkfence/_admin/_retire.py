@@ -25,8 +25,9 @@ from .._session._session import Session
 from ._repair import audit, name_of
 
 _log: Final = logging.getLogger("zkfence")
-# Retirement is reported as stalled if the lock that holds the floor back was opened this many seconds ago. By default,
-# ZooKeeper removes an idle temporary lock's counter path within 60 seconds.
+# The floor cannot rise above the oldest counter path of the selected locks. Retirement is reported as stalled once that
+# path is this many seconds old. The limit is well above the 60 seconds within which ZooKeeper, by default, removes the
+# counter path of an idle temporary lock.
 _STALL_AGE: Final = 300
 
 
@@ -59,12 +60,21 @@ def retire_marks(
     then on, a resource without a mark rejects every token below it. Marks below the floor are then deleted in small
     batches, unless their resource has data. Workers can keep running, and it is safe to interrupt and to repeat.
 
-    A retired resource is no longer bound to its lock, and rejects the delegates of grants that were released. The marks
-    of the ids that the namespace had before ``zkfence namespace adopt`` are retired too.
+    Only the mark records which lock guards a resource, so any lock can claim the resource once its mark is deleted. The
+    delegates of a released grant are then rejected, because their token is below the floor. If ``zkfence namespace
+    adopt`` has changed the namespace's id, the marks that were written under its former ids are deleted too, once the
+    floor is above the token that was passed to that command.
 
-    The result has the ``floor``, the number of marks ``retired``, and the name of the ``oldest_lock``, or ``None``. The
-    floor cannot pass that lock until ZooKeeper has removed it; ``oldest_lock_in_use`` tells whether it has contenders,
-    and ``oldest_lock_age`` is in seconds. If retirement is stalled, ``warning`` has the remedy, which is also logged.
+    The result has these fields:
+
+    - ``floor``: the floor for the prefix.
+    - ``retired``: the number of deleted marks.
+    - ``oldest_lock``: the name of the existing lock with the lowest epoch, or ``None``. The floor cannot rise above
+      that epoch until the lock is removed.
+    - ``oldest_lock_in_use``: whether that lock has a holder or waiters.
+    - ``oldest_lock_age``: the seconds since that lock entered that epoch, or ``None``.
+    - ``warning``: a problem and its remedy, which are also logged, or ``None``. It is set if the oldest lock is at
+      least five minutes old, or if nothing was retired because ``force`` is required.
 
     :param store: A blocking PostgreSQL, MySQL, SQLite, Redis or memory receiver. Others raise `ReceiverError`.
     :param prefix: The start of the lock names, not a pattern. An empty prefix selects all locks of the namespace.
@@ -73,11 +83,13 @@ def retire_marks(
         client would accept a stale write.
     :param dry_run: Change nothing, and estimate the result.
     :param close: Permanently reject every token of this namespace for the prefix, so that another namespace can take
-        over its resources. The namespace must have used up its epochs, and have no lock with the prefix.
-    :param force: Confirms, for the first run, that another namespace with this prefix guards different resources.
+        over its resources. The namespace must have at most one epoch left, and no lock with the prefix.
+    :param force: Retire marks even if the store has another namespace's floor for the same lock names. Pass it only if
+        the two namespaces guard different resources, and not if ZooKeeper was rebuilt. It is needed only for the first
+        run with this prefix.
 
-    Raises `NotConnected`, `AccessDenied`, `RepairRefused` if the namespace does not exist or cannot be closed, and the
-    store's errors.
+    Raises `NotConnected`, `AccessDenied`, `NamespaceDamaged`, `RepairRefused` if the namespace does not exist or cannot
+    be closed, and the store's errors.
     """
     return retire(
         client, store, prefix, namespace=namespace, all_upgraded=all_upgraded, dry_run=dry_run, close=close, force=force
@@ -143,7 +155,10 @@ def retire(
 
 
 def advice_for(client: KazooClient, namespace: str, lock_name: str, *, is_in_use: bool) -> str:
-    """Return the state of a lock that holds the floor back, and the remedy, as text that follows the lock's name."""
+    """Return advice about the oldest lock, which keeps the floor from rising.
+
+    The text starts with "is in use" or "is idle", so that the caller can append it to a sentence about the lock.
+    """
     if is_in_use:
         return "is in use. If it is never idle, keep its name outside the prefix"
     command = _tidy_command(client, namespace, glob.escape(lock_name))
@@ -153,13 +168,15 @@ def advice_for(client: KazooClient, namespace: str, lock_name: str, *, is_in_use
 def _tidy_command(client: KazooClient, namespace: str, pattern: str) -> str:
     hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in sorted(client.hosts))
     place = shlex.join(("--zk", hosts + (client.chroot or ""), "--namespace", namespace))
-    # The pattern is a glob, in which an escape sequence would not match the character, so use a wildcard instead.
+    # Replace unprintable characters, because the command is shown to an operator. `locks tidy` would take an escape
+    # sequence such as \n literally, so use the glob wildcard "?", which matches any one character.
     pattern = "".join(each if each.isprintable() else "?" for each in pattern)
     return f"zkfence locks tidy --idle 0 {place} -- {shlex.quote(pattern)}"
 
 
 def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Floor) -> None:
-    # `zkfence epoch raise` never uses up the last epoch, so a namespace with one left counts as exhausted.
+    # Only a namespace that has run out of epochs may be closed. Accept one remaining epoch too, because that is as far
+    # as `zkfence epoch raise` can exhaust a namespace: it always leaves the last epoch unused.
     if found.epochs_left > 1:
         raise RepairRefused(
             f"namespace {layout.namespace} has {found.epochs_left:,} epochs left, and closing it cannot be undone, so "
@@ -173,11 +190,12 @@ def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Flo
 
 
 def _find_predecessor(stored: Mapping[str, Token], own_ids: Container[str], prefix: str) -> str | None:
-    """Return a warning if the store's floors show that another namespace, which was not closed, uses these lock names.
+    """Return a warning if the store has a floor of another namespace id for some of the same lock names.
 
-    That namespace may belong to a lost ensemble whose workers still have stamps. Until `zkfence namespace adopt` has
-    made its id known, its floor cannot be raised, and only the marks of the new namespace reject those stamps. Those
-    marks must therefore stay.
+    Ids that were closed (their floor is `MAX_TOKEN`) are ignored. Any other id may belong to a lost ensemble whose
+    workers still have stamps. Retirement raises only the floors of ``own_ids``, which include the lost id only after
+    `zkfence namespace adopt`. Until then, only a resource's mark rejects those stamps (with `WrongNamespace`), so the
+    caller must not delete the current namespace's marks.
     """
     for other in stored:
         other_id, _, names = other.partition("/")

@@ -117,7 +117,7 @@ class Client(KazooClient):
 
     @property
     def connected(self) -> bool:
-        """Whether the client is connected to a server. It is false in a forked child."""
+        """Whether the client is connected to a server. After a fork, the child does not inherit the connection."""
         notice_fork()
         return bool(super().connected)
 
@@ -184,7 +184,9 @@ class Client(KazooClient):
 
     def call_all(self, calls: Sequence[tuple[Any, Any]]) -> bool:
         """Queue several (request, result) pairs to be sent together. Return whether they were accepted."""
-        notice_fork()  # a child must not send on its parent's socket
+        # In a forked child, first discard the inherited connection, so that the requests are not sent on the parent's
+        # socket. This check is needed because some servers, such as uWSGI, fork without running Python's fork hooks.
+        notice_fork()
         make_error = _ERRORS_BY_STATE.get(self._state)
         if make_error is None:
             try:

@@ -78,7 +78,9 @@ class StoppableConnection(SearchingConnection):
         super().close()
 
     def zk_loop(self) -> None:
-        self.retry_sleeper.sleep_func = self.handler.sleep_func  # see `Handler.start`
+        # The retry policy still has the time.sleep that kazoo bound on import, which would block all greenlets if
+        # gevent or eventlet has patched the function since. Use the current one, which `Handler.start` has looked up.
+        self.retry_sleeper.sleep_func = self.handler.sleep_func
         try:
             super().zk_loop()
         finally:
@@ -154,8 +156,9 @@ class BatchingConnection(StoppableConnection):
         """
         if threading.current_thread() is threading.main_thread() or self._sending.locked():
             return False
-        # Use `with`, because an exception that another thread sets in this one could arrive between acquire() and
-        # `try`, and leave the lock held.
+        # Use `with` rather than acquire(blocking=False) and try/finally. Another thread can inject an exception into
+        # this one, as Dramatiq's time limit does. If that arrived between acquire() and `try`, the lock would stay
+        # held.
         with self._sending:
             sock = self._socket
             if not self._is_looping or not self._read_sock.sleeps or sock.is_tls:
@@ -168,8 +171,9 @@ class BatchingConnection(StoppableConnection):
             except (ConnectionDropped, SessionExpiredError, OSError):
                 return False  # the connection thread will hit the same error and handle it
             except BaseException:
-                # Another thread has set an exception in this one, as Dramatiq's time limit does. The buffer may still
-                # hold requests that were sent, and the server would apply them twice, so reconnect instead.
+                # Another thread has injected an exception into this one, possibly after flush() sent some bytes but
+                # before it removed them from the send buffer. The next flush() would resend those requests, and the
+                # server would apply them twice. Make the connection thread reconnect, which discards the buffer.
                 self.client._queue.appendleft((_CONNECTION_DROP, None))
                 self._read_sock.send(b"\0")
                 raise

@@ -113,8 +113,9 @@ class Handler(SequentialThreadingHandler):
 
     def start(self) -> None:
         self.shutdown.clear()
-        # kazoo binds time.sleep on import, and gevent or eventlet may have patched it since. Replacing it any earlier
-        # would fail KazooClient's check that the handler and the retry policies use the same function.
+        # kazoo binds sleep_func to time.sleep on import, and gevent or eventlet may have patched time.sleep since, so
+        # look it up again. This cannot be done in __init__: KazooClient's constructor, which runs later, requires the
+        # handler to have the same sleep_func as the retry policies, and those default to the function bound on import.
         self.sleep_func = time.sleep  # type: ignore[method-assign,assignment]
         super().start()
         atexit.unregister(self.stop)  # the exit hook in `_client` runs instead, and does not wait for callbacks

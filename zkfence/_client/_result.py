@@ -79,7 +79,9 @@ class Result:
 
     def wait(self, timeout: float | None = None) -> bool:
         if not self._ready:
-            waiter = threading.Lock()  # looked up now, because gevent may have patched it since the import
+            # Look up threading.Lock on each call instead of binding it on import. gevent may patch it after the import,
+            # and waiting on an unpatched lock would block all greenlets.
+            waiter = threading.Lock()
             waiter.acquire()
             self._waiters.append(waiter)
             if not self._ready:

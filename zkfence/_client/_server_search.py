@@ -79,10 +79,13 @@ class SearchingConnection(ConnectionHandler):
         return targets
 
     def _resolve(self) -> tuple[list[ServerAddress], list[tuple[str, int, Exception]]]:
-        """Return all addresses, and the host names that did not resolve. A container's name may resolve later.
+        """Return the addresses of all servers, and the host, port and error of each server whose lookup failed.
 
-        A lookup can take longer than the session timeout, and cannot be interrupted. Each one therefore runs in a
-        thread, and if any address is already known, the result of a slow one is left for a later call.
+        A failed lookup does not raise, because the name may resolve later, for example once its container has started.
+
+        A lookup can take longer than the session timeout and cannot be interrupted, so each one runs in a thread. If
+        any address is cached, this waits at most `_DNS_TIMEOUT`, and a slower lookup updates the cache for a later
+        call. Otherwise there is nothing to connect to yet, so it waits for all lookups.
         """
         servers = [(host, port) for host, port in self.client.hosts]
         deadline = time.monotonic() + _DNS_TIMEOUT if any(map(self._dns_cache.get, servers)) else None
@@ -102,7 +105,9 @@ class SearchingConnection(ConnectionHandler):
             found = socket.getaddrinfo(self.pinned_ip or host, port, 0, 0, socket.IPPROTO_TCP)
         except (OSError, UnicodeError) as error:
             self._dns_errors[host, port] = error
-            if getattr(error, "errno", None) != socket.EAI_AGAIN:  # during a DNS outage, use the cached addresses
+            # EAI_AGAIN is a temporary failure, such as a DNS outage, so keep using the cached addresses. After any
+            # other error, assume that they are no longer valid.
+            if getattr(error, "errno", None) != socket.EAI_AGAIN:
                 self._dns_cache.pop((host, port), None)
         else:
             self._dns_cache[host, port] = [ServerAddress(host, str(addr[0]), int(addr[1])) for *_, addr in found]

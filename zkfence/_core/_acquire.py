@@ -94,8 +94,9 @@ class Acquisition:
 
     def _try_once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
-        # The session loads the ACL that new nodes inherit together with a read of /epoch, which a guess skips. So do
-        # not guess until an acquisition with this ACL has read its own node.
+        # `guess` lets `find_epoch` skip its read of /epoch. But `InheritedAcl` loads the ACL for new nodes only along
+        # with that read, so a guess could create a node before the ACL is known. `_reads_own` is true until the session
+        # has acquired a lock with this ACL, which shows that the ACL has been loaded, so guess only after that.
         cached = session.cache.lock(attempt.lock_path) or (
             yield from find_epoch(attempt, session, self._fresh_id, guess=not self._reads_own)
         )
@@ -108,7 +109,9 @@ class Acquisition:
             session.cache.forget_lock(attempt.lock_path)
             yield from pace(tries := tries + 1)
             cached = yield from find_epoch(attempt, session, self._fresh_id, closed=cached.epoch)
-            if attempt.path and attempt.epoch != cached.epoch:  # another client rolled the lock: delete the stale node
+            # If this client rolled the lock to a new epoch, that also deleted the attempt's node. If another client
+            # did, the node is still in the closed counter path, so delete it before creating one in the new epoch.
+            if attempt.path and attempt.epoch != cached.epoch:
                 yield from ensure_deleted(attempt.path, attempt.czxid)
                 attempt.clear_node()
         if cached.is_sealed(session):
@@ -132,7 +135,9 @@ class Acquisition:
     def _create_node(self, cached: CachedLock) -> Steps[Node | None]:
         """Create the attempt's node and read the counter path in one batch.
 
-        Return the counter path's node if it was read. If ``attempt.path`` stays empty, the counter path does not exist.
+        On return, ``attempt.path`` is the new node's path, or empty if the create failed because the counter path does
+        not exist. Return the counter path's data and stat as read right after the create. Return ``None`` if there is
+        no such read, because it failed or the create itself did not return the node.
         """
         attempt, epoch = self._attempt, cached.epoch
         counter = counter_path(attempt.lock_path, epoch)

@@ -43,7 +43,8 @@ class Attempt:
     session_id: int = 0
     connection: int | None = None  # the connection on which the node is watched
     lost_creates: bool = False  # a create without a response may still be applied, producing a second node
-    cached: CachedLock | None = None  # the cached lock state at the time of the grant
+    # The session's cache entry (namespace and epoch) under which the lock was granted, or None before the grant.
+    cached: CachedLock | None = None
     marker: str = ""  # the path of a marker node that may exist; see `_shared_epoch`
     watermark: int | None = None  # written on release: all contenders up to this number have left
     quota: NodeQuota | None = None

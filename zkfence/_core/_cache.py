@@ -28,7 +28,9 @@ class Namespace:
     version: int
     shared: SharedEpoch | None = None
     issued: int = 0  # a lower bound for /epoch, or 0 if the last lock that was looked up did not exist
-    next_version: int | None = None  # the version of /epoch after this session's pending transactions
+    # The version that /epoch will have once the transactions that this session has sent to open locks have succeeded,
+    # or None if there is no prediction. It lets `_epochs` send the next one without waiting for their responses.
+    next_version: int | None = None
     has_warned: bool = False  # whether the session has logged that half of the epochs are used
 
 

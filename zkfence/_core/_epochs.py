@@ -5,24 +5,30 @@
 
     GUESS ──► READ ──► USE       the lock exists, and its counter path is not known to be closed
                ▲ ├───► SWAP      the lock is missing or closed
-               │ └───► SHARE     the same, in a session that has lost a SWAP
+               │ └───► SHARE     the lock is missing or has no counter path, and the session has lost a SWAP before
                └────── after a lost race or a lost response, with backoff
 
-GUESS (`_guess`) expects a lock like the session's previous one. After an existing lock, it reads only the lock's node.
-After a new lock, a temporary one goes straight to SHARE. A wrong guess costs a round trip.
+GUESS (`_guess`) is an optional shortcut. It assumes that this lock exists if the last lock that the session looked up
+did, and then reads only the lock's node. If that last lock did not exist and this one is temporary, it tries SHARE
+without reading. A wrong guess costs a round trip, and continues with READ.
 
-READ (`_read`) reads ``/epoch``, the lock's node and the proof that the counter path is closed, in that order.
+READ (`_read`) reads ``/epoch`` and then the lock's node. If the caller found the counter path closed, READ then checks
+that this is still true: the attempt's node with a number at the limit still exists, or the path is still missing.
 
-USE returns the epoch in the lock's data. The caller creates its node there, and calls again if the path is closed.
+USE returns the epoch in the lock's data. The caller creates its node in that epoch's counter path, and calls
+`find_epoch` again if the path turns out to be closed.
 
 SWAP (`_swap`) is one transaction: a compare-and-set of ``/epoch``, the creation or update (*roll*) of the lock's node,
-the new counter path, and its first contender. Only one session per round trip can win it. Concurrent creations in that
-session all succeed, because each predicts the version that ``/epoch`` will have after the earlier ones.
+the new counter path, and its first contender. If several sessions have read the same version of ``/epoch``, only one
+succeeds, and the others lose the SWAP. A session that creates several locks concurrently does not compete with itself,
+because each transaction predicts the version that ``/epoch`` will have after the earlier ones.
 
-SHARE (`_shared_epoch.open_shared`) takes one or two more round trips, but does not compete for ``/epoch``, so a distant
-client cannot starve. It reserves the lock's node with a marker, and then opens an epoch that other locks may have too.
+SHARE (`_shared_epoch.open_shared`) takes one or two more round trips, but need not win a compare-and-set, which a
+client with high latency could lose indefinitely. It reserves the lock's node with an ephemeral child (the *marker*),
+and then opens the lock in an epoch that other locks may have too.
 
-No step deletes a lock's node, or concludes from a listing that a counter path is missing: see `_lock_nodes.list_locks`.
+A restarted server can omit an existing counter path from a lock's children (see `_lock_nodes.list_locks`). No step
+therefore concludes from a listing that a counter path is missing, and none deletes a lock's node.
 docs/internals/protocol.md, "The counter path", states the rules and their rationale.
 """
 
@@ -64,8 +70,9 @@ from ._shared_epoch import may_share, open_shared, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
-# The number of this session's pending openings is the difference between the version that it predicts for /epoch and
-# the one that it has read. A difference this large means instead that the prediction is very old.
+# `_swap` counts this session's transactions in flight as the version that it predicts for /epoch minus the version that
+# it has read. Versions wrap around, so a very old prediction can also give a positive difference. A difference of at
+# least this much is too large to be a real count, so the prediction is then ignored.
 _MAX_PENDING: Final = 2**20
 
 
@@ -84,9 +91,12 @@ def find_epoch(
 ) -> Steps[CachedLock]:
     """Return the lock's current epoch, creating the namespace and the lock if necessary. Raises `SessionLost`.
 
-    ``closed`` is an epoch whose counter path gave the attempt's node a number at the ceiling or, if the attempt has no
-    node, did not exist. If that epoch is still current, the lock is rolled, which deletes that node. Any other opening
-    creates the attempt's node.
+    Pass ``closed`` if the counter path of that epoch turned out to be unusable: either the attempt's node got a number
+    at the sequence limit there, or the path did not exist. If the lock is still in that epoch, it is rolled to a new
+    one. ``guess`` enables the GUESS step (see the module's docstring).
+
+    If this call opens an epoch, the same transaction creates the attempt's node in it. The exception is an attempt that
+    still has a node in the closed path: the transaction deletes that node, and the caller must create a new one.
     """
     cached = (yield from _guess(attempt, session)) if guess else None
     return cached or (yield from _EpochLookup(attempt, session, closed).run(fresh_id))
@@ -169,8 +179,9 @@ class _EpochLookup:
         except LOST_RACE as failure:
             namespace.next_version = None
             if isinstance(failure, NodeExists) and lock_node is not None:
-                # The write of /epoch comes first in the transaction and passed its version check, so no client has
-                # opened this epoch. A foreign node occupies its counter path; skip it.
+                # The transaction reports its first failure, so the earlier write of /epoch passed its version check,
+                # and no client has opened the new epoch. The node that exists at its counter path was therefore not
+                # created by zkfence. Skip that epoch on the next attempt.
                 self._occupied = max(issued, self._occupied) + 1
             elif isinstance(failure, NoNode):
                 yield from _check_locks(self._layout, epoch_node)
@@ -180,20 +191,27 @@ class _EpochLookup:
         return CachedLock(namespace, epoch, older_epochs_empty=is_childless)
 
     def _swap(self, namespace: Namespace, issued: int, version: int, lock_node: Node | None) -> Steps[int]:
-        """Open the lock in the next epoch and return that, or raise the transaction's failure."""
+        """Open the lock in the next epoch, and return that epoch. If the transaction fails, raise its error.
+
+        ``issued`` and ``version`` are the value and the version of ``/epoch``, as last read.
+        """
         attempt = self._attempt
-        # The epoch below is computed on the assumption that the value and the version of /epoch rise in step. Only a
-        # repair or an adoption adds more to the value. Both also change the namespace node, so this check fails the
-        # transaction if one of them has happened.
+        # The prediction below assumes that each write of /epoch adds 1 to both its value and its version. Only `zkfence
+        # epoch raise` and `zkfence namespace adopt` add more to the value. Both also change the namespace node, so this
+        # check fails the transaction if either has run since the session cached that node.
         changes: list[Check | Create | SetData] = [Check(self._layout.namespace, namespace.version)]
         pending = 0 if namespace.next_version is None else version_after(namespace.next_version, -version)
-        # ZooKeeper applies a session's requests in order, so assume that its pending openings succeed first.
+        # `pending` counts this session's transactions that increment /epoch but had not been applied when it was read.
+        # ZooKeeper applies a session's requests in order, so expect the value and the version that they will leave. If
+        # that is wrong, the version check fails and the lookup is retried.
         if lock_node is None and 0 < pending < _MAX_PENDING:
             issued, version = issued + pending, version_after(version, pending)
         epoch = max(issued, self._occupied) + 1
         if epoch - issued > epochs_left(issued, version):
             raise EpochExhausted(self._layout.namespace)
-        for value in range(issued + 1, epoch + 1):  # each write adds 1, to keep the value and the version in step
+        # There is more than one value only if an occupied epoch is skipped. Write each one separately, so that the
+        # version of /epoch rises by as much as its value, which the prediction above relies on.
+        for value in range(issued + 1, epoch + 1):
             changes.append(SetData(self._layout.epoch, b"%d" % value, version))
             version = namespace.next_version = version_after(version, 1)
         if lock_node is None:
@@ -201,8 +219,9 @@ class _EpochLookup:
         else:
             changes.append(SetData(self._lock, dump(epoch=epoch), lock_node.stat.version))
         if attempt.path:
-            # The attempt still has a node in the closed counter path. It can track only one node, so this transaction
-            # deletes that one, and leaves the new counter path without a first contender.
+            # The attempt still has a node in the closed counter path. An `Attempt` can track only one node for
+            # clean-up, so this transaction deletes the old node without creating a new one. The caller creates that
+            # afterwards.
             counter = Create(counter_path(self._lock, epoch), container=attempt.temporary)
             yield from send_one(Multi((Delete(attempt.path), *changes, counter)))
             attempt.clear_node()

@@ -29,14 +29,19 @@ _DELETE: Final = f"DELETE FROM main.zkfence_marks WHERE resource > ?3 AND resour
 
 
 def floors(connection: sqlite3.Connection) -> dict[str, Token]:
-    """Return the floors. Every request that finds no mark calls this, so it also detects dropped tables."""
+    """Return the floors by prefix. Raises `UnsafeStore` if the table of marks, data or floors was dropped.
+
+    If the marks table was dropped and recreated empty, every resource looks new. Each request that finds no mark calls
+    this function, so it fails here instead of accepting a stale token.
+    """
     if "zkfence_floors" not in objects(connection):
         return {}
     return {prefix: Token(token) for prefix, token in connection.execute(_READ)}
 
 
 def raise_floor(connection: sqlite3.Connection, prefix: str, floor: Token) -> Token:
-    # This raises if a table was dropped, which the statements below could otherwise replace with an empty one.
+    # Called only for its check: it raises `UnsafeStore` if a table was dropped. Otherwise `_CREATE` would recreate a
+    # dropped zkfence_floors as an empty table, and the loss of its floors would go unnoticed.
     objects(connection)
     for statement in _CREATE:
         connection.execute(statement)

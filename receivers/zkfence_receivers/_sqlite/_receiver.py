@@ -60,7 +60,7 @@ class SqliteReceiver(Receiver):
         with lock as grant:
             report = store.claim("report-7", grant)
             report.write(b"…")
-            with report.transaction() as connection:  # or your own SQL, under the same mark
+            with report.transaction() as connection:  # or run your own SQL, fenced like write()
                 connection.execute("UPDATE stock SET amount = amount - 1 WHERE item = ?", (7,))
 
     ``path`` is the database file. Its directory must exist; the file and the tables (see `migration`) are created if
@@ -68,12 +68,12 @@ class SqliteReceiver(Receiver):
     higher, so acknowledged writes survive kill -9 and power loss on a local file system that honours fsync. Set
     ``PRAGMA synchronous = FULL`` on your other connections to make their writes durable too.
 
-    The constructor raises `UnsafeStore` if the database is in memory, not writable, mounted as a single file, on a
-    recognised network file system, or unable to use WAL mode. ``durability="asserted"`` skips the check of the file
-    system's type.
+    The constructor raises `UnsafeStore` if the database is in memory, not writable, mounted as a single file (mount its
+    directory instead), on a recognised network file system, or unable to use WAL mode. ``durability="asserted"`` skips
+    the check of the file system's type.
 
-    With ``read_only=True``, which a read-only mount implies, the receiver allows only `Receiver.snapshot`, `size` and
-    `mark`. It creates neither the database nor its tables.
+    With ``read_only=True``, the receiver allows only `Receiver.snapshot`, `size` and `mark`, and creates neither the
+    database nor its tables. It uses this mode automatically if the database's directory is mounted read-only.
 
     SQLite allows one writer at a time across all resources. A request waits up to ``lock_timeout`` (seconds, a string
     such as ``"30s"``, or a ``timedelta``) and then raises `StoreBusy`, which names the blocking process if possible. A
@@ -82,10 +82,12 @@ class SqliteReceiver(Receiver):
     ``on_connect`` is called with the connection before each `SqliteHandle.transaction` block. Use it to set ``PRAGMA
     foreign_keys``, register functions or set a ``row_factory``.
 
-    The receiver is thread-safe. It closes its connections before a fork, so a child forked outside a ``transaction()``
-    block can use it. If *other* connections to the file were open during the fork, SQLite does not allow the child to
-    use the database at all. uWSGI forks without notice, so its workers raise `StoreFailed` if the receiver made a
-    request before the fork.
+    The receiver is thread-safe. SQLite's file locking breaks in a child process that inherits an open connection, so
+    the receiver closes its connections before a fork. A child that was forked outside a ``transaction()`` block can
+    therefore use it. If your own code had a connection to the file open during the fork, the child must not use the
+    database at all; the receiver cannot detect that. uWSGI forks without running Python's fork hooks, so the
+    connections stay open, and requests in its workers raise `StoreFailed` if the receiver made a request before the
+    fork.
 
     In addition to the errors of the base class, requests raise `StoreFailed` if nothing was applied (a full disk, or a
     corrupt or replaced file), and `OutcomeUnknown` if a failed commit may have taken effect. ``sqlite3`` errors
@@ -118,7 +120,9 @@ class SqliteReceiver(Receiver):
         self._close = weakref.finalize(self, self._connections.close)
         if not read_only:
             deadline = self._deadline()
-            # Keep no connection, so that uWSGI's workers can use a receiver that was only created before the fork.
+            # Close this connection instead of pooling it. uWSGI forks without running the hook that closes pooled
+            # connections, and a child that inherits an open one cannot use the database. With an empty pool, the
+            # workers can use a receiver that was created before the fork, as long as it has made no request.
             borrowed = BorrowedConnection(self._connections, real_path, deadline, reusable=False)
             with translated(real_path), borrowed as connection:
                 self._database.create_tables(connection, deadline)
@@ -246,7 +250,9 @@ class SqliteReceiver(Receiver):
 
     def _check_health(self) -> None:
         trial_block(self, self._block)
-        with translated(""), self._writing("") as connection:  # a full or failing disk is noticed only by a commit
+        # `trial_block` rolls back, so it may never write to the disk. Also commit a write that changes no data, to
+        # detect a full or failing disk.
+        with translated(""), self._writing("") as connection:
             _tables.touch(connection)
             connection.execute("COMMIT")
 

@@ -45,9 +45,10 @@ CREATE TABLE IF NOT EXISTS main.zkfence_resets (
 );
 INSERT OR IGNORE INTO main.zkfence_format (version) VALUES (1);
 """
-# The *witness* detects that a table was dropped, even if it was created again. It is a view, which migration tools
-# leave alone when they drop unknown tables, and a trigger on each table that does nothing. A trigger is dropped with
-# its table, so the view without both triggers shows that a table was lost.
+# The *witness* lets `objects` detect that zkfence_marks or zkfence_data was dropped, even if it was then recreated. It
+# consists of a view and a no-op trigger on each of the two tables. SQLite drops a trigger together with its table,
+# whereas the view survives a migration tool that drops unknown tables. So if the view exists and either trigger is
+# missing, a table was dropped.
 ADD_WITNESS: Final = f"""\
 CREATE VIEW IF NOT EXISTS main.{WITNESS} AS SELECT 'detects dropped zkfence tables' AS purpose;
 CREATE TRIGGER IF NOT EXISTS main.zkfence_marks_witness AFTER DELETE ON zkfence_marks WHEN 0 BEGIN SELECT 1; END;
@@ -145,12 +146,16 @@ def put_reset(connection: sqlite3.Connection, reset: Reset) -> None:
 
 
 def touch(connection: sqlite3.Connection) -> None:
-    """Give the transaction a page to write, without changing any data."""
+    """Rewrite the format row with its current value, so that COMMIT must write to the disk although no data changes."""
     connection.execute("INSERT OR REPLACE INTO main.zkfence_format SELECT version FROM main.zkfence_format")
 
 
 def objects(connection: sqlite3.Connection) -> set[str]:
-    """Return the names of zkfence's tables, views and triggers. Raises `UnsafeStore` if a table was dropped."""
+    """Return the names of zkfence's tables, views and triggers.
+
+    Raises `UnsafeStore` if the table of marks, data or floors was dropped. `ADD_WITNESS` explains how that is detected
+    for the first two. For the floors, the evidence is that their trigger, which is on the marks table, still exists.
+    """
     names = {name for (name,) in connection.execute(_OBJECTS)}
     if WITNESS in names and not names >= {"zkfence_marks_witness", "zkfence_data_witness"}:
         lost, witness = "zkfence_marks or zkfence_data", f"VIEW {WITNESS}"

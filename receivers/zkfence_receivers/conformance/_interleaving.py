@@ -122,8 +122,9 @@ class Stepper:
 
         If ``slow`` never reaches that line, ``fast`` runs after it.
         """
-        # Submit `fast` now, behind a wait for `start`. Submitting it during the pause could deadlock, because `slow`
-        # may be paused inside another submit(), which holds a lock that all executors share.
+        # Submit `fast` now, rather than when `slow` pauses. `slow` may be paused inside an executor's submit(), which
+        # holds a lock that all executors share, so calling submit() then could deadlock. The executor for `fast` has
+        # one thread, so the `start.wait` task ahead of `fast` delays it until the pause sets `start`.
         start = threading.Event()
         self._fast.submit(start.wait)
         running = self._fast.submit(fast)

@@ -126,7 +126,8 @@ class LocalS3(LocalObjectStore):
         # SeaweedFS creates these sockets at fixed paths, so list them for cleanup.
         sockets = [f"/tmp/seaweedfs-{part}-grpc-{grpc}.sock\n" for part, (_, grpc) in parts.items()]  # noqa: S108
         (self.folder / "litter").write_text("".join(sockets))
-        # Some releases lack these options. In a file, unlike on the command line, unknown ones are ignored.
+        # Disable the IAM, Iceberg and Lance services. Some SeaweedFS releases lack these options, so pass them in a
+        # file: an unknown option is ignored there, but is an error on the command line.
         (self.folder / "options").write_text("s3.iam=false\ns3.port.iceberg=0\ns3.port.lance=0\n")
         return [
             # With these variables set, SeaweedFS would require them as credentials.

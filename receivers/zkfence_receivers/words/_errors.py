@@ -6,31 +6,31 @@
     ├── InvalidName            an invalid lock or resource name
     ├── InvalidToken           not a fencing token
     ├── InvalidStamp           not a stamp, or one of a newer format
-    ├── TurnHeld               a request within a block of the same grant: it would wait for itself
-    ├── RetryableError         a second base class of the errors after which a job can run again
+    ├── TurnHeld               a request inside a block of the same grant and resource, which would deadlock
+    ├── RetryableError         an additional base class of the errors after which a job can be retried
     ├── zkfence.LockError      errors raised by locks; see zkfence
     └── ReceiverError
         ├── Refused            the store rejected the request; nothing was changed
-        │   ├── StaleToken     an older holder: a newer one has claimed or written
+        │   ├── StaleToken     a newer holder of the lock has claimed or written the resource
         │   │   └── LeaseOver        ZooKeeper reports that the lock is no longer held
-        │   ├── TokenRegressed the current holder has a lower token: ZooKeeper was restored
-        │   ├── TokenCollision the same token from another holder
-        │   ├── OutOfOrder     a late or re-used request of the same holder
+        │   ├── TokenRegressed the lock's current holder has a token below the mark, as after a ZooKeeper restore
+        │   ├── TokenCollision another holder has already used the same token
+        │   ├── OutOfOrder     the grant has already used this request number or a higher one
         │   ├── WrongLock      the resource belongs to another lock
-        │   │   └── WrongNamespace   … of another ensemble or namespace
-        │   ├── ReadOnlyStamp  a reader's stamp on a change
-        │   └── Unfenced       existing data without a mark
-        ├── AlreadyApplied     a duplicate whose result was not stored
+        │   │   └── WrongNamespace   the resource belongs to a lock in another ensemble or namespace
+        │   ├── ReadOnlyStamp  a change was sent with a read-only stamp
+        │   └── Unfenced       the resource has data but no mark
+        ├── AlreadyApplied     the request repeats one that was applied, and whose result was not stored
         ├── MarkCorrupt        the mark is unusable; needs an operator
-        ├── OutcomeUnknown     the store did not respond; the change may be applied
+        ├── OutcomeUnknown     the store did not respond; the change may have been applied
         ├── TransactionEnded   the user's block committed or rolled back explicitly
         ├── StoreBusy          another request kept the resource locked
         ├── StoreFailed        the request failed; nothing was changed
-        └── UnsafeStore        the store's settings are unsafe; nothing was sent
-            └── ReadOnlyServer   frozen or a replica; retryable, and not exported
+        └── UnsafeStore        the store's configuration cannot guarantee fencing
+            └── ReadOnlyServer   the server is a replica or was made read-only; retryable, and not exported
 
-None of them derives from a class that retry helpers commonly catch (``ConnectionError``, ``OSError``, a driver's
-operational errors), because a rejected request should not be retried.
+None of these errors derives from a class that retry helpers commonly catch (``ConnectionError``, ``OSError``, a
+driver's operational errors), because such a helper would resend a request that the store has rejected.
 """
 
 from __future__ import annotations
@@ -110,9 +110,12 @@ def _restore(error: type[ZkfenceError], args: tuple[object, ...], attributes: di
 class RetryableError(ZkfenceError):
     """The lock or the store was unavailable, or another worker took over. Run the job again, with a new grant.
 
-    The request or ``transaction()`` block that raised it changed nothing. The job's earlier ones stay committed, so a
-    job with several changes must skip those that are done. So must a job whose lock has ``raise_if_lost=True``, which
-    raises after the last change. Limit the attempts, because some causes are permanent.
+    The request or ``transaction()`` block that raised this error changed nothing, but the job's earlier requests and
+    blocks stay committed. A job that makes several changes must therefore skip the completed ones when it runs again.
+    The same applies to a job with a single change if its lock has ``raise_if_lost=True``, because leaving the lock's
+    ``with`` block can then raise after that change was committed.
+
+    Limit the number of attempts, because some causes, such as a missing table or permission, are permanent.
     """
 
 
@@ -200,11 +203,15 @@ class UnsafeStore(ReceiverError):
 
 
 class ReadOnlyServer(UnsafeStore, RetryableError):
-    """The server is frozen or a replica, as during a switchover. Nothing was changed."""
+    """The server rejects writes, because it is a replica or an operator has made it read-only. Nothing was changed.
+
+    This is retryable because it is usually temporary, as during a switchover to a new primary.
+    """
 
 
-# Metrics, the command line and HTTP responses identify an error by __name__. This class is not exported, so it appears
-# there as UnsafeStore. Pickles and Celery use __qualname__, so they still restore the right class.
+# Metrics, the command line and HTTP responses identify an error by __name__. Users cannot import ReadOnlyServer from
+# the public package, so report it under the name of its public base class. __qualname__ is unchanged, so pickle and
+# Celery, which look classes up by that name, still restore a ReadOnlyServer.
 ReadOnlyServer.__name__ = UnsafeStore.__name__
 
 

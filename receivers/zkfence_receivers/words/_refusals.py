@@ -187,7 +187,8 @@ class WrongNamespace(WrongLock):
         assert mark is not None
         namespace_id, slash, _ = mark.lock.partition("/")
         known = namespace_id and slash and stamp.lock and not _is_etcd_lock(stamp.lock, mark.lock)
-        # Add a wide margin, because the lost ensemble may have issued higher epochs than this store has seen.
+        # The command makes the rebuilt ensemble issue only tokens above this one, which must exceed every token of the
+        # lost ensemble. That ensemble may have issued higher epochs than the one in this mark, so add a wide margin.
         above = f"{mark.token.epoch + 1_000_000}.0"
         self.command = f"zkfence namespace adopt --id {shlex.quote(namespace_id)} --above {above}" if known else ""
         super().__init__(resource, stamp, mark)
@@ -246,7 +247,10 @@ class Unfenced(Refused):
 
 
 class AlreadyApplied(ReceiverError):
-    """The request is a duplicate and was not applied again. Its result, if it had one, was not stored."""
+    """The store has already applied this request, so it did not apply it again.
+
+    The call raises instead of returning, because the store has no saved result of the first attempt to return.
+    """
 
     def __init__(self, resource: str, stamp: Stamp) -> None:
         super().__init__(
@@ -260,18 +264,31 @@ class AlreadyApplied(ReceiverError):
 class OutcomeUnknown(ReceiverError):
     """The store did not respond, so the request may or may not have been applied.
 
-    ``stamp`` is the request's stamp and ``reason`` the cause. After a claim, claim again. A numbered change can be
-    retried with the same payload and stamp (``apply_stamped``), and is applied at most once. Alternatively, claim again
-    and read: without the claim, the change could still arrive after the read. Do not retry a change without ``op``;
-    read the resource instead. A Redis script is retried with ``retry=``, and a pipeline with ``resend()``.
+    ``stamp`` is the request's stamp and ``reason`` the cause. How to recover depends on the request:
+
+    - A claim: claim again.
+    - A write with a request number (``stamp.op``): pass the same payload and stamp to ``apply_stamped``, which applies
+      it at most once. Alternatively, claim again and then read the resource. The new claim makes the store reject the
+      original write, which could otherwise still arrive after the read.
+    - A change whose stamp has no request number: do not resend it, because the store cannot recognize the duplicate.
+      Read the resource instead.
+    - A ``transaction()`` block: check whether its changes were committed before you repeat it.
+    - A Redis script or pipeline: pass this error as ``retry=`` to ``run_script()``, or call the pipeline's
+      ``resend()``, unless the message advises against it.
     """
 
-    _stamps: dict[str, Stamp] | None = None  # of a Redis script or pipeline: the stamp for each of its resources
+    # Set only for a Redis script or pipeline, which can span several resources. It maps each resource to the stamp that
+    # was sent for it, so that a retry can send the same stamps.
+    _stamps: dict[str, Stamp] | None = None
 
     def __init__(
         self, resource: str, stamp: Stamp, reason: str, *, claiming: bool = False, block: bool = False, advice: str = ""
     ) -> None:
-        """Pass ``block=True`` for a transaction block, and ``advice`` if a change is not retried like a write."""
+        """Build the message, which ends with advice on how to recover.
+
+        ``claiming`` selects the advice for a claim, and ``block`` that for a ``transaction()`` block. The default is
+        the advice for a write. Pass ``advice`` to supply the text for any other change, such as a Redis script.
+        """
         if advice:
             what = "the change"
         elif block:

@@ -114,14 +114,16 @@ def take_over_turns(held: Iterable[Stamps]) -> None:
     """Make this thread the owner of the request locks (`Stamps.turn`) in ``held``, so that it can release them.
 
     FastAPI may enter a dependency's ``transaction()`` block in one pool thread and leave it in another, but only the
-    thread that acquired an RLock can release it. Each such lock is therefore freed by force and acquired again. A
-    waiting request may run between those two steps, so call this only after the block has committed or rolled back.
+    thread that acquired an RLock can release it. Each lock that another thread owns is therefore released by force, and
+    then acquired by this thread. A request that is waiting for the lock may run between those two steps, so call this
+    only after the block has committed or rolled back.
     """
     foreign = [each._turn for each in held if not (each._call or each._turn._is_owned())]  # type: ignore[union-attr]
-    # Free all locks before acquiring any. A waiter that needs several may take a freed one and then wait for the next,
-    # while this thread waits for the first.
+    # Release all locks before acquiring any, to avoid a deadlock. Otherwise a request that needs locks A and B could
+    # take A as soon as it is released and wait for B, while this thread waits for A and so never releases B.
     for lock in foreign:
-        # _release_save() does not check the owner. It is private, but threading.Condition relies on it too.
+        # Unlike release(), _release_save() works in a thread that does not own the RLock. The method is private, but
+        # unlikely to disappear, because threading.Condition calls it too.
         lock._release_save()  # type: ignore[union-attr]
     for lock in foreign:
         lock.acquire()
