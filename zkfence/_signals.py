@@ -25,7 +25,9 @@ from ._logging import get_logger
 from ._session._session import Session
 
 if TYPE_CHECKING:
-    import asyncio  # slow to import, and blocking programs such as `zkfence run` do not need it
+    # Imported here only for annotations. At run time, the functions that need asyncio import it themselves, because it
+    # is slow to import and blocking programs such as `zkfence run` do not use it.
+    import asyncio
 
 _log: Final = get_logger()
 _SERVER_TIMEOUT: Final = 0.5  # seconds to wait for the server to confirm that a session is closed

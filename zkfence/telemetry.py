@@ -28,7 +28,9 @@ __all__ = ["start"]
 # Histogram buckets in seconds. Locks are held for milliseconds to hours. Requests use OpenTelemetry's database buckets.
 _LOCK_BUCKETS: Final = (0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
 _REQUEST_BUCKETS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
-_SCRAPE_TIMEOUT: Final = 300.0  # seconds; Prometheus considers a series stale after this time
+# Seconds that `_ForkCheck` waits for the first scrape of a forked child before it warns. Prometheus considers a series
+# stale after five minutes, so a working setup scrapes more often than that.
+_SCRAPE_TIMEOUT: Final = 300.0
 
 _log: Final = _logging.get_logger()
 
@@ -47,8 +49,10 @@ def start(
     To limit cardinality, lock and resource names appear only in spans. ``group`` maps a lock name to one of a few
     groups, reported in the metric attribute ``zkfence.group``. The providers default to OpenTelemetry's global ones.
 
-    With several processes, call it in each one after the fork, with a provider that pushes. Call the returned function
-    before you shut the provider down, so that the last events are counted. It also runs at a normal exit.
+    A scrape endpoint reports only its own process. If your server forks workers, call ``start()`` in each worker after
+    the fork, with a meter provider that pushes its metrics, for example over OTLP. Call the returned function before
+    you shut that provider down, so that the last events are counted. The function is also called automatically at a
+    normal interpreter exit.
     """
     meter = metrics.get_meter("zkfence", meter_provider=meter_provider)
     spans = _Spans(trace.get_tracer("zkfence", tracer_provider=tracer_provider))
@@ -70,19 +74,23 @@ def start(
         stop_listening()
         counts.stop()
 
-    atexit.register(stop)  # runs before the final export, whose hook the provider registered earlier
+    # atexit runs its hooks in reverse order. A provider registers its hook for the final export when it is created, so
+    # stop() runs first, and that export includes the last events and the reset gauges.
+    atexit.register(stop)
     return stop
 
 
 class _ForkCheck:
-    """Warns once in a forked child whose metrics are not exported, because only its parent is scraped.
+    """Logs one warning in a forked child whose metrics never reach Prometheus, because only its parent is scraped.
 
-    OpenTelemetry does not report whether a reader is in use, so this looks for the threads that export.
+    OpenTelemetry has no API that shows whether metrics are being exported. This class assumes that they are if they
+    have been collected since the fork, or if the child has a thread that serves or pushes them.
     """
 
     def __init__(self) -> None:
         self._parent_serves = False
-        # The time by which a forked child's metrics must have been collected, or None if there is nothing to check.
+        # In a forked child, the time.monotonic() after which the next event checks whether to warn. None if this
+        # process was not forked, its metrics have been collected, or the check has already run.
         self._deadline: float | None = None
         os.register_at_fork(before=self._before_fork)
         _fork.after_fork(self._after_fork)
@@ -92,8 +100,9 @@ class _ForkCheck:
         self._parent_serves = _has_thread("serve_forever")
 
     def _after_fork(self) -> None:
-        # A child does not inherit its parent's server thread, so it can be checked immediately. If the parent has no
-        # such server, the application may serve the metrics on one of its own routes, so allow time for a scrape.
+        # If the parent ran prometheus_client's HTTP server, scrapes go to the parent, because threads do not survive a
+        # fork. There is then no scrape to wait for, so check at the first event. Otherwise the application may serve
+        # the metrics on one of its own routes, which this child handles too, so allow time for a scrape.
         self._deadline = time.monotonic() + (0.0 if self._parent_serves else _SCRAPE_TIMEOUT)
 
     def on_collect(self) -> None:
@@ -118,7 +127,9 @@ def _has_thread(name: str) -> bool:
     return any(name in thread.name for thread in threading.enumerate())
 
 
-_fork_check: Final = _ForkCheck()  # created on import, because start() may be called only after the fork
+# Create this on import, not in start(): its hooks must be registered before the fork, and an application may call
+# start() only afterwards, in the child.
+_fork_check: Final = _ForkCheck()
 
 
 class _Metrics:
@@ -126,7 +137,8 @@ class _Metrics:
         self._group = group
         self._stopped = False
         self._open: dict[str, events.LockEvent] = {}  # the last event of each waiter and holder
-        _fork.after_fork(self._open.clear)  # a forked child holds no locks
+        # A forked child inherits these entries but not its parent's locks or waits, so it must not report them.
+        _fork.after_fork(self._open.clear)
         self._waits = meter.create_histogram(
             "zkfence.lock.wait.duration",
             "s",

@@ -24,7 +24,11 @@ class QuotaNode(Protocol):
 
 class NodeQuota:
     def __init__(self, pending_nodes: dict[int, ContenderKey]) -> None:
-        """``pending_nodes`` receives an entry for each node that has a reservation, keyed by ``id()``."""
+        """``pending_nodes`` is the session's record of nodes that it is creating or that are waiting for a lock.
+
+        `reserve` adds an entry under ``id(node)``, so that `remove_orphaned_nodes` does not delete the node. The entry
+        is removed by `cancel`, or by `HeldLocks.add` when the lock is granted.
+        """
         self._taken = 0
         self._pending_nodes = pending_nodes
         self._lock = threading.Lock()

@@ -33,8 +33,10 @@ def remove_orphaned_nodes(session: Session) -> None:
             paths = [path for path in _ephemerals_of(session) if parse_node_name(path.rpartition("/")[2])]
             unknown = [path for path in paths if not session.held_locks.has(path)]
             nodes = driver.run(read_many([Get(path) for path in unknown]))
-            # Collect the known contenders after reading the nodes: a contender is registered before its node exists.
-            # Read `pending_nodes` first, so that a contender that is moving from there to `held_locks` is not missed.
+            # Build `known` only after reading the nodes. A contender is added to `pending_nodes` before its node is
+            # created, so a set built earlier could lack a new contender, whose node would then be deleted as an orphan.
+            # For the same reason, read `pending_nodes` before `held_locks`: a grant adds the contender to `held_locks`
+            # and then removes it from `pending_nodes`, so the opposite order could miss it in both.
             known = set(session.pending_nodes.values())
             known |= session.held_locks.contenders()
             for path, node in zip(unknown, nodes, strict=True):

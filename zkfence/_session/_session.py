@@ -56,10 +56,14 @@ class Session:
     def __init__(self, client: KazooClient) -> None:
         self.client = client
         self.kazoo = KazooAdapter(client, self._watch)
-        self.pending_nodes: dict[int, ContenderKey] = {}  # contenders whose nodes may exist but are not yet held
+        # The contenders that are still acquiring a lock or have given up, and whose nodes may exist, by id() of their
+        # `Attempt`. `remove_orphaned_nodes` must not mistake these nodes for orphans.
+        self.pending_nodes: dict[int, ContenderKey] = {}
         self.quota = NodeQuota(self.pending_nodes)
         self.pending_removals: deque[Attempt] = deque()  # attempts whose nodes await background deletion
-        self.holdings_lock = threading.Lock()  # guards the state of all held locks; held only briefly
+        # Guards the state inside each `Holding` of this session, and the heartbeat's state. Held only briefly. The
+        # indexes in `held_locks` are guarded by `self.lock` instead.
+        self.holdings_lock = threading.Lock()
         self.held_locks = HeldLocksBase()
         self.pid = os.getpid()
         self.lock = threading.Lock()  # guards subscribers, held locks and jobs; held only briefly

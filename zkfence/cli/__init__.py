@@ -32,7 +32,9 @@ _EXTRA_PACKAGES: Final = frozenset({"typer", "rich"})
 
 def main() -> None:
     """Run the command line and exit with its status, or with 2 if the ``cli`` extra is not installed."""
-    atexit.register(gc.freeze)  # otherwise the interpreter spends 0.1 s collecting the modules before it exits
+    # At exit, the interpreter runs the garbage collector over the objects of all imported modules, which takes 0.1 s.
+    # gc.freeze() makes the collector skip them.
+    atexit.register(gc.freeze)
     enable_ascii_fallback(sys.stdout)
     _undo_locale_coercion()
     try:

@@ -34,7 +34,8 @@ _ARGUMENTS: Final = "zkfence.arguments"
 def show_page(page: Annotated[str | None, typer.Argument(metavar="PAGE")] = None) -> None:
     """Show a page of the documentation, or list the pages.
 
-    Pages are rendered on a terminal, and printed as Markdown when piped: zkfence docs locks | less
+    A page is formatted if the output is a terminal. Otherwise its Markdown source is printed, as in
+    `zkfence docs locks | less`.
     """
     raise typer.Exit(_docs.show(page))
 
@@ -62,7 +63,8 @@ def _convert(parameter: Any, convert_with_typer: Callable[..., Any], ctx: Any, v
     with suppress(Exception):
         declared = parameter.type_descriptor
         if parameter.name == "help" and value is None:
-            value = False  # typer needs no pydantic for a bool
+            # --help was not passed. Give typer False instead of None: it converts a bool without importing pydantic.
+            value = False
         elif parameter.callback is None and (value or not parameter.required):
             if declared.annotation == list[str]:
                 return list(value or ())

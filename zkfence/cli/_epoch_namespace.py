@@ -44,13 +44,14 @@ def raise_epoch(
     force: Force = False,
     as_json: Json = False,
 ) -> None:
-    """Raise the tokens of all locks above TOKEN.
+    """Make all locks issue tokens above TOKEN.
 
-    Use this after ZooKeeper was restored from a backup (TokenRegressed). It never lowers a token or breaks a lock. Free
-    locks are raised immediately. For held locks it waits in the queue, and then lists those that remain. It is safe to
-    repeat, and to run while workers are active.
+    Use this after ZooKeeper was restored from a backup, when claims fail with TokenRegressed. Free locks are raised
+    immediately. A held lock is never taken from its holder: the command waits up to --wait in total for such locks to
+    be released, and then lists those that it could not raise. It never lowers a token, and is safe to repeat and to run
+    while workers are active.
 
-    Exit status: 0 if all locks were raised; 1 on failure; 2 for invalid arguments; 3 if some locks remain.
+    Exit status: 0 if all locks were raised; 1 on failure; 2 for invalid arguments; 3 if some locks were not raised.
     """
     _RepairCommand(above, config, None, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
@@ -75,8 +76,10 @@ def adopt_namespace(
     id grant each lock twice, and stores cannot distinguish them. If a worker is just connected to the wrong ensemble,
     fix its configuration instead.
 
-    Run it before starting the workers: resources first claimed under the new ensemble's original id reject them
-    afterwards, until `zkfence receiver retire` has removed their marks.
+    Run it before starting the workers. Otherwise they create the namespace with a new random id, which stores record in
+    the mark of every resource that is claimed for the first time. Once this command has replaced that id, claims of
+    those resources fail with WrongNamespace until `zkfence receiver retire` removes their marks. Some marks cannot be
+    removed; see `zkfence docs repair`.
     """
     _RepairCommand(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 

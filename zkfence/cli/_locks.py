@@ -45,7 +45,10 @@ locks: Final = typer.Typer(no_args_is_help=True, help="Inspect, break and clean 
 
 
 def _parse_idle(text: str) -> float:
-    """Parse a duration that needs a unit unless it is 0, because ``--idle 30`` more likely means days than seconds."""
+    """Parse the duration of ``--idle``, which must have a unit unless it is 0.
+
+    Other options read a bare number as seconds, but a user who types ``--idle 30`` probably means 30 days.
+    """
     if text != "0" and not text.rstrip()[-1:].isalpha():
         raise typer.BadParameter("the duration needs a unit, as in 90s, 1h30m, 30d or 8w")
     return parse_duration(text)
@@ -145,7 +148,8 @@ def break_(
 
     Exit status: 0 on success; 1 on failure; 2 for invalid arguments.
     """
-    # The hint is a command to paste. Output escapes unprintable characters, and that would name another lock.
+    # If --expect is missing, the error suggests a command to paste. Use a placeholder for a name with unprintable
+    # characters: they would be printed as escape sequences, and the pasted command would name a different lock.
     argument = shlex.quote(lock) if lock.isprintable() else "LOCK"
     expect = require_expected(expect, f"`zkfence locks show {argument}` prints the holder's token")
     output = Output(as_json)

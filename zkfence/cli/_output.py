@@ -27,7 +27,9 @@ class Output:
 
     def print_json(self, fields: dict[str, Any]) -> None:
         if self._as_json:
-            # This escapes only the control characters below space, so the next line escapes the other unprintable ones.
+            # With ensure_ascii=False, non-ASCII text stays readable, but json.dumps() escapes only the control
+            # characters below U+0020. re.sub() escapes the remaining unprintable characters, which could control the
+            # terminal.
             text = json.dumps(fields, indent=2, ensure_ascii=False)
             typer.echo(re.sub("[^\n -~]", lambda m: m[0] if m[0].isprintable() else json.dumps(m[0])[1:-1], text))
 
@@ -38,7 +40,8 @@ def confirm(yes: bool) -> None:
 
 
 def fail(reason: str) -> NoReturn:
-    typer.echo(escaped(reason, keep="\n\t"), err=True)  # drivers' messages can have several lines
+    # Keep newlines and tabs unescaped, because `reason` can quote a database driver's multi-line error message.
+    typer.echo(escaped(reason, keep="\n\t"), err=True)
     raise typer.Exit(EXIT_FAILURE)
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-import rich  # noqa: F401  # report a missing extra before the command starts
+# rich is used only inside functions. Import it here too, so that if it is not installed, `main` reports the missing
+# `cli` extra before the command has done any work.
+import rich  # noqa: F401
 
 
 @contextmanager

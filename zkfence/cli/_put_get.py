@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import IO, Annotated, Final
 
-import rich  # noqa: F401  # report a missing extra before the command starts
+# rich is used only inside functions. Import it here too, so that if it is not installed, `main` reports the missing
+# `cli` extra before the command has done any work.
+import rich  # noqa: F401
 import typer
 
 from zkfence_receivers import Handle, Receiver, Stamp, Token, UnsafeStore, ZkfenceError, open_receiver

@@ -1,4 +1,4 @@
-"""``zkfence receiver recover``: puts back the extended attributes that a copy of a file store has lost."""
+"""``zkfence receiver recover``: repairs a file store whose files lost their extended attributes when it was copied."""
 
 from __future__ import annotations
 
@@ -20,15 +20,18 @@ from ._output import Output, confirm, fail
 from ._stores import StoreAdapter
 from ._zookeeper import with_config, zookeeper
 
-_LOCK_TIMEOUT: Final = 10.0  # seconds; the workers are stopped, so every lock should be free
+# Seconds to wait for each resource's lock. A short wait is enough, because the user must stop the workers first.
+_LOCK_TIMEOUT: Final = 10.0
 
 
 @with_config
 def recover(store: StoreAdapter, config: Config, yes: Yes = False, as_json: Json = False) -> None:
     """Recover a file store that was copied or restored without its extended attributes. Stop the workers first.
 
-    Each file that has lost its attribute is adopted under a new grant of its lock, so pass the workers' ZooKeeper
-    settings. Marks, folders and datasets are kept. It is safe to interrupt and to repeat.
+    Each file that has lost its attribute is accepted with its current content and stamped with a new token. The command
+    gets that token by acquiring the file's lock, so pass the workers' ZooKeeper settings. No marks are deleted. Claimed
+    directories and datasets do not depend on attributes, and are left unchanged. The command is safe to interrupt and
+    to repeat.
 
     Exit status: 0 on success, 1 if any resource could not be recovered, 2 for invalid arguments.
     """
@@ -58,13 +61,16 @@ def recover(store: StoreAdapter, config: Config, yes: Yes = False, as_json: Json
 
 
 def _adopt(receiver: FileReceiver, client: Client, namespace_id: str | None, resource: str, mark: Mark) -> None:
-    """Acquire the resource's lock, and adopt its file under the new token.
+    """Acquire the resource's lock, and call `FileReceiver.adopt` to stamp the existing file with the new token.
 
-    The mark's own token cannot be reused: the lost attribute recorded that token's last op, without which a request
-    that was already applied could be applied again.
+    The token in ``mark`` cannot be reused. The lost attribute recorded the number (``op``) of the last request that was
+    applied under that token, and without it the store could apply a duplicate of that request again. Once the mark has
+    a higher token, all requests with the old one are rejected as stale.
     """
     owner, _, lock = mark.lock.partition("/")
-    if owner != namespace_id:  # check first, because acquiring a lock would create a namespace in a wrong ensemble
+    # Compare the namespace ids before acquiring the lock. If --zk or --namespace is wrong, the acquisition would create
+    # a namespace there as a side effect.
+    if owner != namespace_id:
         raise ReceiverError(
             resource,
             f"{resource!r} belongs to the lock {mark.lock!r} of another namespace. Pass its --zk and --namespace. For "
@@ -73,8 +79,12 @@ def _adopt(receiver: FileReceiver, client: Client, namespace_id: str | None, res
     path = Path(receiver._path, FileNames.of(resource).data)
     mode = path.stat().st_mode
     try:
-        # A temporary lock leaves no nodes behind for a per-entity name, and does not change an existing lock.
+        # If the lock no longer exists, as is usual with one lock per entity, temporary=True lets ZooKeeper remove its
+        # nodes again afterwards. An existing permanent lock stays permanent.
         with FencedLock(client, lock, temporary=True).acquire(timeout=_LOCK_TIMEOUT) as grant:
             receiver.adopt(resource, grant)
-    finally:  # also after Ctrl-C, because the next run skips a file that has been adopted
-        path.chmod(mode)  # adoption copies the file, and this receiver does not know the workers' file_mode
+    finally:
+        # adopt() replaces the file with a copy that has this receiver's default permissions, not the workers'
+        # file_mode, so restore the original ones. Do so even after an error or Ctrl-C: if the file was already
+        # replaced, the next run skips it.
+        path.chmod(mode)

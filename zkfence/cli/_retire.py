@@ -46,11 +46,14 @@ def retire(
 ) -> None:
     """Delete the marks of finished locks whose names start with PREFIX. Stale writers are still rejected.
 
-    One floor replaces the marks: a resource without a mark rejects every token below it. Marks of resources that have
-    data are kept. It is safe to interrupt, to repeat, and to run while workers are active. It supports PostgreSQL,
-    MySQL, SQLite and Redis.
+    The command first stores a floor for PREFIX: the lowest token that a current or future holder of those locks can
+    have. It then deletes their marks below the floor, except those of resources that still have data. This is safe
+    because a resource without a mark rejects any token of those locks that is below the floor.
 
-    Exit status: 0 on success, even with a warning; 1 if it is rejected or fails; 2 for invalid arguments.
+    You can interrupt the command, repeat it, and run it while workers are active. It supports PostgreSQL, MySQL, SQLite
+    and Redis (but not Redis Cluster).
+
+    Exit status: 0 on success, even with a warning; 1 if a safety check or a request fails; 2 for invalid arguments.
     """
     try:
         _retire.check_prefix(lock_prefix)

@@ -196,7 +196,10 @@ class MemoryConnection(asyncio.Protocol):
         self._send(_EVENT_XID, 0, _EVENT.pack(event.number, _STATE_CONNECTED) + text(path))
 
     def mute(self) -> None:
-        """Stop responding and sending events, but keep the connection open until the client releases or closes."""
+        """Stop responding and sending events, but keep the connection open, so that the client notices nothing.
+
+        `_handle` closes a muted connection when the client tries to release a lock or to close its session.
+        """
         self._is_muted = True
         self.watches.clear()
 
@@ -213,7 +216,9 @@ class MemoryConnection(asyncio.Protocol):
         self._session.last_seen = asyncio.get_running_loop().time()
         xid, kind = message.unpack(_REQUEST)
         if self._is_muted:
-            # The client waits for the response to a close or a release, and would block for its session timeout.
+            # Ignore requests, except for closing the session and releasing a lock (a node deletion). The caller of
+            # those would wait for a response for up to its session timeout, so close the connection instead. The client
+            # then reconnects and learns that its session has expired.
             if kind == _CLOSE or is_deletion(kind, message):
                 self.close()
             return

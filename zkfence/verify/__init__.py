@@ -4,7 +4,7 @@
 
 Source layout, for maintainers:
 
-- ``_recorder``: the recorder, with its proxies in ``_recorded_locks`` and ``_recorded_receivers``.
+- ``_recorder``: the recorder. ``_recorded_locks`` and ``_recorded_receivers`` have the proxies that record each call.
 - ``_history``: reads and writes history files.
 - ``_operation``: operations, invariants and violations.
 - ``_check``: the checker, which runs ``_lock_invariants`` and ``_store_invariants``.

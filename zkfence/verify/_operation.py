@@ -51,10 +51,11 @@ def _token(event: dict[str, Any], name: str) -> int:
 
 
 class Operation:
-    """An invocation and its outcome. docs/internals/tool-details.md describes the fields.
+    """One recorded call, such as an acquisition or a write, and its outcome.
 
-    Times are in microseconds on the machine's clock. If the outcome is unknown, ``completed`` is ``2**63``, because the
-    request may still arrive.
+    "History format" in docs/internals/tool-details.md describes the fields. ``invoked`` and ``completed`` are in
+    microseconds on the monotonic clock that all processes of the machine share. If the outcome is unknown,
+    ``completed`` is ``2**63``, because the request could still take effect at any later time.
     """
 
     __slots__ = (

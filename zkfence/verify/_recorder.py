@@ -74,7 +74,11 @@ class Recorder:
         return cast(R, (RecordedAsyncReceiver if is_async else RecordedReceiver)(self.invoke, inner, store, appending))
 
     def invoke(self, action: str, **fields: object) -> Invocation:
-        """Record the start of an operation that no proxy covers. See docs/internals/tool-details.md for its fields."""
+        """Record the start of an operation that is not made through a proxy from ``lock()`` or ``receiver()``.
+
+        Use the returned object to record the outcome. "History format" in docs/internals/tool-details.md lists the
+        values of ``action`` and the ``fields``.
+        """
         if self._journal.pid != os.getpid():
             self._journal = Journal(self._folder, self._name)
         return Invocation(self._journal, action, fields)

@@ -2,9 +2,9 @@
 
 - ``_command``: options, the store check and the output.
 - ``_finding``: the result of one check.
-- ``_probe``: four-letter commands, and the diagnosis of network and TLS failures.
+- ``_probe``: ZooKeeper's four-letter admin commands, and the diagnosis of network and TLS failures.
 - ``_servers``: role, latency and settings of each server, and the quorum.
 - ``_session_and_namespace``: session, namespace, permissions and clocks, as a worker sees them.
-- ``_access``: nodes that are world-writable or more open than their namespace.
-- ``_epochs``: the share of the epochs that is used, and the time left.
+- ``_access``: nodes that any client can write, or whose ACL allows more than that of their namespace.
+- ``_epochs``: how many of the namespace's 2**32 epochs are used, and when they will run out.
 """

@@ -49,8 +49,10 @@ def check(
     """Run a health check on ZooKeeper and, optionally, a store.
 
     Checks that workers on this host can acquire locks with the given settings, and that the store is usable and
-    durable. Reports each problem and how to fix it. Except for SQL databases, the store keeps the mark of a test claim
-    (zkfence-health).
+    durable. Reports each problem and how to fix it.
+
+    The store is tested by claiming the reserved resource zkfence-health. SQL databases roll that claim back; other
+    stores keep the resource's mark.
 
     Exit status: 0 if healthy, even with warnings; 1 if a check failed; 2 for invalid arguments.
 

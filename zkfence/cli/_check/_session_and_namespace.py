@@ -46,7 +46,8 @@ _MAX_CLOCK_SKEW: Final = 1.0  # seconds
 _NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
 _OUTAGE_FACTOR: Final = 3  # locks survive an outage if the session timeout is this many times longer
 _MANY_NAMES: Final = 100_000  # lock names; at 1 kB each, they fill a tenth of a server's default heap
-_NO_VERSION: Final = 2**31 - 1  # a version that a new node cannot have
+# An expected node version that is meant not to match, so that the transaction in `_check_permissions` is aborted.
+_NO_VERSION: Final = 2**31 - 1
 
 
 def check_as_worker(
@@ -80,7 +81,8 @@ def check_as_worker(
                     yield _check_names(locks.numChildren)
                 yield check_access(session, layout, left() / 2, all_acls=all_acls)
             yield _compare_clocks(client, parent, left)
-            # This check can spend a second on measuring a rate. Run it late, so that the others do not time out.
+            # check_epochs() can sleep for a second to measure how fast epochs are used. Run it after the other checks
+            # that query ZooKeeper, because they all share one deadline.
             if situation is not None:
                 yield check_epochs(session, layout, situation.issued, left())
             yield _check_versions(client)
@@ -179,10 +181,13 @@ def _check_connections(servers: Sequence[ServerState]) -> Finding:
 def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[str]:
     """Check that a worker could create a lock, and return the deepest existing node on the namespace's path.
 
-    Raises `AccessDenied` or `MissingChroot` otherwise. Nothing is changed: ZooKeeper checks the permissions of each
-    operation in turn, and aborts the transaction at a version that does not match. The write with `_NO_VERSION` usually
-    does that, but ``/epoch`` can reach any version. The last operation therefore requires that version of the new node,
-    which cannot have it.
+    Raises `AccessDenied` if a permission is missing, and `MissingChroot` if the chroot does not exist.
+
+    The check sends a worker's operations in one transaction that always fails, so nothing is changed. ZooKeeper checks
+    the operations in order, and an operation's permissions before its version, so `BadVersion` means that the writes
+    were permitted. The last write expects `_NO_VERSION`, which normally aborts the transaction. If it targets
+    ``/epoch``, however, it could succeed, because that node's version grows with use and can reach any value. The final
+    `Check` therefore expects `_NO_VERSION` of the node that the transaction has just created, which cannot match.
     """
     name = f"zkfence-check-{uuid.uuid4().hex}"
     if exists:

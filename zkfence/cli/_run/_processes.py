@@ -69,9 +69,11 @@ def reap() -> Iterator[tuple[int, int]]:
 def descendants(exclude: Set[int] = frozenset()) -> set[int]:
     """Return the pids of all descendants, including zombies, except the subtrees of ``exclude``. Needs ``/proc``."""
     try:
-        # Reading all of /proc is slow and usually finds nothing, so first ask whether there is any child.
+        # Scanning /proc is slow, and usually there are no descendants. So first call waitid(), which raises
+        # ChildProcessError if this process has no children. With these flags, it neither blocks nor reaps a child.
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except (ChildProcessError, AttributeError):  # there are no children, or this is macOS, which has no /proc either
+    except (ChildProcessError, AttributeError):
+        # AttributeError means macOS, where os.waitid() is missing before Python 3.13 and there is no /proc to scan.
         return set()
     children = defaultdict(set)
     for entry in Path("/proc").glob("[0-9]*/stat"):

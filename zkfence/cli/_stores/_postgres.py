@@ -111,11 +111,12 @@ class PostgresStore(StoreAdapter):
 
 
 def _report_renamed(connection: psycopg.Connection, schema: str, found: StoreReport) -> None:
-    """Report any schema that had this name before it was renamed, and so may hold the real marks.
+    """Report each schema that was once named ``schema`` and was renamed, because it may hold the real marks.
 
-    The schema that has the name now is either a restored backup, or an empty store that an earlier release's
-    ``migrate()`` created, which accepts stale holders. If only the renamed one was used, that is a problem. Otherwise
-    it is a warning, because the two cases look alike once workers have used the new schema.
+    The schema that is named ``schema`` now is either a restored backup, which is fine, or was created empty by an
+    earlier release's ``migrate()``, in which case it lacks the old marks and accepts stale holders. If it has no marks
+    or floors while the renamed schema has some, add the report to ``found.problems``, which fails the check. Otherwise
+    add only a warning: once workers have written marks to the new schema, it looks like a restored backup.
     """
     from psycopg.errors import InsufficientPrivilege, UndefinedTable
 

@@ -96,9 +96,11 @@ class RedisStore(StoreAdapter):
 
         client, start = receiver._client, f"{receiver.prefix}:{{"
         with suppress(RedisError):
-            if isinstance(client, Redis):  # not a cluster
-                # Count the keys with INFO first, because workers may run that but usually not SCAN. If there is only
-                # one key, it is the mark of the test claim, and no scan is needed.
+            # Check only a single server. For a RedisCluster client, fall through and return False (unknown).
+            if isinstance(client, Redis):
+                # Count the keys with INFO first, because the workers' Redis user is allowed to run INFO, but usually
+                # not SCAN. A single key must be the mark that the health check's test claim has just written, so the
+                # store has no other marks and SCAN is not needed.
                 database = f"db{client.get_connection_kwargs().get('db', 0)}"
                 if (count := client.info("keyspace").get(database, {}).get("keys", math.inf)) > _MAX_SCANNED_KEYS:
                     return False

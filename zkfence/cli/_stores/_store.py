@@ -116,7 +116,9 @@ class StoreAdapter(ABC):
                     check_health(receiver)
                     if self.protects:
                         _add_protected_tables(receiver, found)
-                    with suppress(ReceiverError):  # this is only information, and the user may lack a permission
+                    # The note about an empty store is only informational, so omit it rather than fail the check if
+                    # these queries fail, for example because the database user is not permitted to run them.
+                    with suppress(ReceiverError):
                         if self._has_no_marks(receiver) and not receiver._floors():
                             found.facts["marks"] = "none: the store is new, or was emptied or restored without them"
             except ReceiverError as error:
