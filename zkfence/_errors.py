@@ -36,11 +36,14 @@ class LockError(ZkfenceError):
 
 
 class LockTimeout(LockError, RetryableError):
-    """The lock did not become free before the timeout. The caller has left the queue.
+    """The lock was not granted before the timeout. The caller has left the queue.
 
-    ``lock_name`` and ``timeout`` (seconds) are those of the call. ``holder`` is the first holder shortly before the
-    timeout. It is ``None`` if the lookup did not finish in time, and with ``timeout=0``, which skips the lookup.
-    It is also ``None`` if the lock was free, but the session of a recently paused process was not confirmed in time.
+    ``lock_name`` and ``timeout`` (seconds) are those of the call. ``holder`` is the contender that held the lock (the
+    first, if several did), according to a lookup shortly before the timeout. It is ``None`` if the lookup did not
+    finish in time, and with ``timeout=0``, which skips the lookup.
+
+    ``holder`` is also ``None`` if the lock was free, but ZooKeeper did not confirm in time that the caller's session is
+    alive. Every grant requires that confirmation, which can take a few seconds after the process was paused.
     """
 
     holder: Contender | None = None
@@ -198,7 +201,10 @@ class ForeignNode(LockError):
 
 
 class EpochExhausted(LockError):
-    """The namespace has issued 2**32 epochs. See "Replacing a namespace" in ``zkfence docs maintenance``."""
+    """The namespace has used up its epochs (about 2**32), so it cannot create locks or move them to a new epoch.
+
+    See "Replacing a namespace" in ``zkfence docs maintenance``.
+    """
 
     def __init__(self, namespace: str) -> None:
         super().__init__(

@@ -29,17 +29,22 @@ from ._operations import (
 )
 from ._release import find_own_node, guid_of, remove_marker
 
-LOST_RACE: Final = (BadVersion, NodeExists, NoNode)  # how a transaction fails if another client was faster
+# The errors with which a transaction that opens a lock fails if another client has changed the same nodes first.
+LOST_RACE: Final = (BadVersion, NodeExists, NoNode)
 
 
 def create_with_first_contender(
     attempt: Attempt, session: SessionView, epoch: int, changes: Sequence[Create | Delete | SetData | Check]
 ) -> Steps[None]:
-    """Create the counter path and the attempt's node in one transaction with ``changes``, which set the epoch.
+    """Create the counter path of ``epoch`` with the attempt's node in it, in one transaction with ``changes``.
 
-    This saves a round trip. It also lets a temporary lock disappear if its client dies, because the server never
-    removes a container node that has had no child.
-    Raises the transaction's error if it failed, or `NoNode` if the new node has already been deleted.
+    ``changes`` are the caller's operations that move the lock to that epoch. Creating the contender in the same
+    transaction saves a round trip. It also matters for a temporary lock, whose counter path is a container node: the
+    server never removes a container that has not had a child, so the lock would remain if its client died between two
+    separate requests.
+
+    If the response is lost, this searches for the node, and raises `ConnectionLost` only if it does not exist. Raises
+    the transaction's error if it failed, or `NoNode` if it succeeded but the new node has already been deleted.
     """
     attempt.creating(epoch)
     connection = session.connection

@@ -1,6 +1,7 @@
-"""Computing the floor for retiring marks: the lowest epoch that a current or future grant can have.
+"""Computing the lowest epoch that a current or future grant can have, among the locks with a given name prefix.
 
-The proof is in docs/internals/protocol.md, "Retiring marks".
+`retire_marks` saves that epoch's first token in a store as its *floor*. The store rejects all lower tokens on resources
+without a mark, so marks below the floor can be deleted. The proof is in docs/internals/protocol.md, "Retiring marks".
 """
 
 from __future__ import annotations
@@ -41,14 +42,20 @@ class Floor(NamedTuple):
     epoch: int
     epochs_left: int
     lock: str = ""
-    counter: Stat | None = None  # that lock's oldest counter path, unless it has been deleted since
+    # The stat of the oldest counter path of ``lock``. None if ``lock`` is empty, or if reading the stat failed, for
+    # example because the path was deleted after it was listed.
+    counter: Stat | None = None
 
     def by_id(self, *, close: bool = False) -> dict[str, Token]:
-        """Return the floor for each id of the namespace. Store them in this order, and before any mark is deleted.
+        """Return the floor for each id of the namespace: first the former ids, then the current one.
 
-        A namespace has former ids if `zkfence namespace adopt` has changed its id. No token above the cutoff was issued
-        under those, so their floors stop just above it, and a repair can still exceed them if the adoption was a
-        mistake. With ``close``, every floor is the highest possible token, which no repair can exceed.
+        The caller must store the floors in this order, and before it deletes any mark (docs/internals/protocol.md,
+        "Closing an id").
+
+        A namespace has former ids if `zkfence namespace adopt` has changed its id. All tokens of a former id have
+        epochs up to ``identity.cutoff``, so its floor is capped at the next epoch. A floor can never be lowered, and
+        the cap leaves room for new tokens in case the adoption was a mistake and that id is restored. With ``close``,
+        every floor is instead the highest possible token, which rejects the ids permanently.
         """
         current = self.identity.id
         epochs = {each: min(self.epoch, self.identity.cutoff + 1) for each in self.identity.former if each != current}
@@ -57,10 +64,12 @@ class Floor(NamedTuple):
 
     @property
     def retirable_ids(self) -> Collection[str]:
-        """The ids whose marks may be deleted.
+        """The namespace ids whose marks may be deleted.
 
-        The stamps of a lost ensemble can have any epoch up to the cutoff of the adoption. Until the floor is above that
-        cutoff, only the marks of the former ids reject those stamps, so only the current id's marks may go.
+        After ZooKeeper was rebuilt and the lost ensemble's id was adopted, old workers may still send stamps with that
+        id and any epoch up to ``identity.cutoff``. A resource whose mark has a former id rejects them, because the ids
+        differ. Without the mark, only the floor can reject them, so the marks of former ids must stay until the floor
+        is above the cutoff.
         """
         return self.by_id().keys() if self.epoch > self.identity.cutoff else (self.identity.id,)
 

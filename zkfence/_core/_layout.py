@@ -165,10 +165,12 @@ def load_epoch(path: str, data: bytes) -> int:
 
 
 def epochs_left(issued: int, version: int) -> int:
-    """Return the number of epochs that remain, given the value and the version of ``/epoch``.
+    """Return the number of epochs that remain, given the value (``issued``) and the node version of ``/epoch``.
 
-    The version is a Java int that wraps around. It can reach -1 shortly before the value reaches its limit, and no
-    compare-and-set is possible then, because -1 matches any version.
+    Both limit the result, because each new epoch increments both with a compare-and-set. The version is a Java int: it
+    starts at 0, overflows to negative numbers, and reaches -1 after 2**32 - 1 writes. ZooKeeper treats an expected
+    version of -1 as "any version", so no compare-and-set is possible from then on. This can happen before the value
+    reaches its limit, because a repair may write the node without increasing the value.
     """
     return max(0, min(EPOCHS - 1 - issued, (-1 - version) % 2**32))
 
@@ -195,8 +197,9 @@ def load_watermark(data: bytes, czxid: int = 0) -> int:
 class Identity:
     """The data of the namespace node. ``id`` is included in stamps; the other fields are set only by a repair.
 
-    ``cutoff`` is the epoch up to which locks must be raised, and is stored so that an interrupted repair can resume.
-    ``former`` lists the namespace's previous ids.
+    ``cutoff`` is the highest epoch that locks must no longer use: the repair deletes each lock in that epoch or a lower
+    one, so that it is recreated in a higher epoch (see `_repair`). It is stored so that an interrupted repair can
+    resume. ``former`` lists the ids that the namespace had before `zkfence namespace adopt` replaced them.
     """
 
     id: str

@@ -52,10 +52,12 @@ class LockNodes(NamedTuple):
 
 
 def list_locks(paths: Sequence[str]) -> Steps[list[Any]]:
-    """List the children of each lock, including a counter path that the server hides.
+    """Return a `Listing` of each lock's children, or the error of that read. Adds a counter path that the server omits.
 
-    Since ZOOKEEPER-4846, a server that restarts can list no children for a lock that was deleted and recreated while it
-    wrote a snapshot. The children still exist, so look up the counter path that the lock's data names.
+    ZooKeeper versions that include the change ZOOKEEPER-4846 have a bug: if a lock is deleted and recreated while a
+    server writes a snapshot, that server can list no children for the lock after a restart. These *hidden* children can
+    still be read by path. So if a listing has no counter path, this reads the epoch from the lock's data, and adds that
+    epoch's counter path if it exists.
     """
     listings = yield from read_many([Children(path) for path in paths])
     empty = [index for index, each in enumerate(listings) if isinstance(each, Listing) and not epochs_in(each.names)]
@@ -74,11 +76,15 @@ def list_locks(paths: Sequence[str]) -> Steps[list[Any]]:
 
 
 def is_orphaned(czxid: int, lock: object) -> bool:
-    """Return whether the node with this creation id has outlived its lock, given a later `Get` of the lock.
+    """Return whether a lock's node was deleted or recreated after the creation of a node below it.
 
-    A restarted server can hide the children of a lock (see `list_locks`). If that server is the leader and the lock is
-    temporary, it deletes the lock's node as an empty container, but the hidden nodes remain. Another client can then
-    recreate the lock and be granted it.
+    ``czxid`` is the creation id of that counter path or contender, and ``lock`` is the result of a later `Get` of the
+    lock's node.
+
+    ZooKeeper normally cannot delete a node that has children, but a restarted server can lose track of a lock's
+    children (see `list_locks`). If that server is the leader and the lock is temporary, it deletes the lock's node as
+    an empty container, although the counter path and its contenders remain. Another client can then recreate the lock
+    and be granted it, so those contenders no longer exclude other clients.
     """
     return isinstance(lock, NoNode) or (isinstance(lock, Node) and lock.stat.czxid > czxid)
 

@@ -34,7 +34,9 @@ from ._operations import (
 def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], str]) -> Steps[Namespace]:
     """Return the cached namespace, or read and watch it. Create it if it does not exist.
 
-    ``fresh_id`` must return a new id on every call, because a deleted namespace may already have issued tokens.
+    ``fresh_id`` generates the id of a new namespace, and must never return the same id twice. An earlier creation may
+    have succeeded, and that namespace may have issued tokens before it was deleted. Recreating it with the same id
+    would issue the same tokens again, and receivers could not distinguish them from the old ones.
     """
     tries = 0
     while (known := session.cache.namespace(layout.namespace)) is None:
@@ -51,11 +53,14 @@ def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], 
 
 
 def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[None]:
-    """Create the namespace in one transaction, unless it exists. Raise `NamespaceDamaged` if it is incomplete.
+    """Try once to create the namespace node, ``/epoch`` and ``/locks`` in one transaction, unless the namespace exists.
 
-    ``identity`` is the data of the namespace node, and ``issued`` is the initial value of ``/epoch``.
+    This also returns normally after a lost race or a lost response, so the caller must read the namespace again.
+    ``identity`` is the data of the namespace node, and ``issued`` is the initial value of ``/epoch``. Raises
+    `NamespaceDamaged` if ``/epoch`` is missing from a namespace that was already initialized.
     """
-    # Read the namespace node again at the end, to distinguish missing children from a concurrent deletion.
+    # Read the namespace node both first and last. If another client deletes the namespace between these reads,
+    # ``/epoch`` is missing too, and the last read prevents that from being reported as damage.
     found, locks, epoch, found_again = yield from read(
         Get(layout.namespace), Get(layout.locks), Get(layout.epoch), Get(layout.namespace)
     )
@@ -67,7 +72,9 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
             (existing,) = yield from read(Get(ancestor))
             if isinstance(existing, NoNode):
                 replies = yield from send(Create(ancestor))
-                # The transaction below detects a race or a lost response. Other errors are raised here.
+                # Ignore a `Failure` such as `NodeExists` or a lost response: if the ancestor is still missing, the
+                # transaction below fails with `NoNode` and the caller retries. Raise other errors, such as
+                # `AccessDenied`.
                 if not isinstance(replies.results[0], Failure):
                     unwrap(replies.results[0])
         head: Create | SetData = Create(layout.namespace, identity)
@@ -79,10 +86,13 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
             return
         if node.data or not isinstance(locks, NoNode):
             raise NamespaceDamaged(layout.epoch, "the namespace exists, but its epoch node is missing")
-        head = SetData(layout.namespace, identity, node.stat.version)  # an empty node created by an administrator
-    # Only an adoption passes `issued`. Increments of /epoch check the versions of /epoch and of the namespace node, and
-    # both restart at 0 in a rebuilt namespace. Write the node once more, so that a delayed increment for the lost
-    # namespace fails that check instead of lowering /epoch.
+        # The node has neither data nor zkfence's children, as when an administrator has created it in advance.
+        # Initialize it in place.
+        head = SetData(layout.namespace, identity, node.stat.version)
+    # `issued` is nonzero only if `zkfence namespace adopt` is rebuilding a lost namespace. An old worker's increment of
+    # /epoch for the lost namespace may still arrive, and would overwrite `issued` with a lower value. It checks only
+    # the versions of /epoch and of the namespace node, which could match because both restart at 0. Write the namespace
+    # node a second time, so that its version differs from the one that the lost namespace was created with.
     heads = (head, SetData(layout.namespace, identity)) if issued else (head,)
     try:
         yield from send_one(Multi((*heads, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))

@@ -74,7 +74,9 @@ class Get(NamedTuple):
     path: str
     watch: bool = False
     seal: Seal | None = None
-    deletion_seal: Seal | None = None  # requires ``watch``; a deletion is then reported as `Deleted` with this seal
+    # Requires ``watch``. If the node is deleted, `WaitChanged` also returns a `Deleted` that carries this seal. The
+    # waiter uses it to verify that the event concerns the current namespace, not an earlier one with the same paths.
+    deletion_seal: Seal | None = None
 
 
 class GetAcl(NamedTuple):

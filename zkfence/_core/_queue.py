@@ -213,8 +213,10 @@ class Queue:
         if own:
             self._check_own(own[0], connection)
         elif not cached.is_sealed(self._session):
-            # The own node was not read, because a name identifies it while the seal is unbroken. The seal has broken
-            # meanwhile, so the namespace may have been recreated, with another client's node of that name.
+            # The contender's node was not read above, because finding its name in the listing is enough while the seal
+            # (the watch on the namespace node) is unbroken. But the seal broke during the read, so the namespace may
+            # have been recreated, and the name may belong to another client's node. Read again, this time with the
+            # contender's node, to compare its creation id.
             return (yield from self._read_snapshot())
         return snapshot  # type: ignore[no-any-return]
 

@@ -88,13 +88,15 @@ def guid_of(data: bytes) -> str | None:
 def ensure_deleted(
     path: str, czxid: int, *, is_own: bool = False, write: SetData | None = None, leaving: PastHolder | None = None
 ) -> Steps[None]:
-    """Delete the node with this creation id, retrying until confirmed. Raises `SessionLost` if the session expires.
+    """Delete the node at ``path`` if its creation id is ``czxid``, retrying until the deletion is confirmed.
 
-    ``write`` is applied in the same transaction. It is skipped if the node was already deleted, or if
-    ZooKeeper rejects the transaction because of an ACL or a quota.
+    ``write`` is applied in the same transaction. It is skipped if the node was already deleted, or if ZooKeeper rejects
+    the transaction because of an ACL or a quota. Raises `SessionLost` if the session expires.
 
-    A recreated namespace may have another node at the same path, so the creation id is checked first, unless ``is_own``
-    is true (see `Attempt.owns_path`). ZooKeeper cannot delete by creation id, so a race of one round trip remains.
+    A recreated namespace may have another client's node at the same path, so the creation id is read first, unless the
+    caller passes ``is_own`` because it has ruled that out (see `Attempt.owns_path`). ZooKeeper cannot make a deletion
+    conditional on the creation id, so a node that replaces this one between the read and the deletion would still be
+    deleted.
     """
     while True:
         if not is_own:

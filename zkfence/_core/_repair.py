@@ -1,26 +1,28 @@
 """Raising a namespace's epochs above a given token, after ZooKeeper was restored or rebuilt.
 
-A repair sets the namespace's *cutoff* to the last epoch that counts as issued, in one transaction with ``/epoch``.
-Locks that are created or rolled afterwards are above it. Each lock at or below the cutoff is then *raised*: deleted
-with its counter paths in one transaction. A client that has cached such a counter path gets `NoNode` on its next
-acquisition, and recreates the lock in an epoch above the cutoff.
+A repair first chooses a *cutoff*, the highest epoch that locks must no longer use. One transaction stores it in the
+namespace node and raises ``/epoch`` to at least that value, so every epoch that is issued afterwards is higher. Each
+lock whose epoch is at or below the cutoff is then *raised*: deleted with its counter paths in one transaction. A client
+that has cached such a counter path gets `NoNode` on its next acquisition, and recreates the lock in an epoch above the
+cutoff.
 
 Mutual exclusion: ZooKeeper does not delete a node that has children, so a lock can be deleted only together with all
-its contenders. Either there are none, or they all wait behind the repair's own contender, which acquired the lock
-normally and is deleted in the same transaction. The repair waits for holders and for contenders ahead of it.
+its contenders. If it has any, the repair queues for the lock like any other client. Once the repair holds the lock, all
+other contenders are waiters, so it can delete them and its own node without revoking another client's grant.
 
 Crash safety: the cutoff is written before the first lock is deleted, each deletion is atomic, and the repair's
 contenders are ephemeral. The next run reads the cutoff and raises the remaining locks.
 
-Starvation: every new lock changes ``/epoch``, so a client with high latency may never win a compare-and-set with the
-version that it has read. The repair therefore sends one transaction for each of many later versions. While the
-namespace node is unchanged, the value of ``/epoch`` increases in step with its version, so each transaction equals the
-one that a read of that version would have produced. All of them check and change the namespace node, so at most one
-succeeds.
+Starvation: workers increment ``/epoch`` as they create locks, so a repair over a slow connection may always find that
+the version it has read is outdated when its compare-and-set arrives. After losing once, it therefore sends a batch of
+transactions, each of which expects a different future version. It can compute the value that ``/epoch`` will have at
+each version, because both increase by one per write as long as the namespace node is unchanged. Each transaction checks
+the version of the namespace node and changes that node, so at most one succeeds.
 
-Changing the id: an adopted id is written in the same transaction as the cutoff. A client reads the id after creating
-its node in a counter path, and caches it for that path only. Once all locks at or below the cutoff are raised, every
-counter path is newer than the new id, so no client still uses the old one.
+Changing the id: `zkfence namespace adopt` writes a new namespace id in the same transaction as the cutoff. A client
+verifies the id after it has created its contender node, so a contender in a counter path that was created after that
+transaction always has the new id. Once all locks at or below the cutoff are raised, only such counter paths remain, so
+no valid grant has the old id.
 """
 
 from __future__ import annotations
@@ -105,12 +107,14 @@ def _read_snapshot(layout: Layout) -> Steps[_Snapshot | None]:
 def plan_raise(
     layout: Layout, before: NamespaceState | None, epoch: int, namespace_id: str | None = None
 ) -> NamespaceState:
-    """Compute the namespace state that makes all new tokens higher than ``epoch``. Epochs never decrease.
+    """Compute the namespace state in which all new tokens have an epoch above ``epoch``. Epochs never decrease.
 
-    ``namespace_id`` is the new id, or ``None`` to keep the current one. Raises `EpochExhausted`, or `RepairRefused` if
-    there is neither a namespace nor a new id.
+    ``namespace_id`` is the new id, or ``None`` to keep the current one. Raises `RepairRefused` if there is neither a
+    namespace nor a new id, or if ``epoch`` is the last possible one. Raises `EpochExhausted` if no epoch is left.
 
-    The cutoff covers all issued epochs, not only ``epoch``, since a restore, a rebuild or a new id affects every lock.
+    A new cutoff is also at least the last issued epoch, so that every existing lock is raised: ``epoch`` comes from one
+    resource's mark, but a restore, a rebuild or a new id affects all locks. If the id stays the same and the stored
+    cutoff already covers ``epoch``, that cutoff is reused, so a repeated repair only finishes the earlier one.
     """
     if before is None:
         if namespace_id is None:
@@ -212,7 +216,8 @@ def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
 
 
 class RaiseStatus(Enum):
-    ABOVE = auto()  # the lock's next token is already above the cutoff
+    # Nothing to do: the lock's epoch is above the cutoff, the lock does not exist, or it is a semaphore's queue.
+    ABOVE = auto()
     RAISED = auto()  # the lock was deleted, and will be recreated above the cutoff
     DUE = auto()  # dry run only: the lock could be deleted now
     BUSY = auto()  # the lock has a holder or waiters
@@ -226,10 +231,12 @@ class RaiseResult(NamedTuple):
 
 
 def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
-    """Run an acquisition, but stop and return ``None`` before it creates a persistent node.
+    """Run the repair's acquisition of a busy lock, but stop and return ``None`` before it creates a persistent node.
 
-    A client without ADMIN permission cannot copy the namespace's ACL, so such nodes could lock other clients out. The
-    repair does not need them, because the next client moves a deleted or exhausted lock above the cutoff.
+    An acquisition creates persistent nodes if the lock was deleted or has run out of sequence numbers. They should
+    inherit the namespace's ACL, but ZooKeeper hides its password hashes from an operator without ADMIN permission, and
+    an incomplete copy could deny the workers access to the lock. The repair does not need to create these nodes: the
+    next worker that acquires the lock does so, in an epoch above the cutoff.
     """
     reply: Any = None
     try:
@@ -248,8 +255,9 @@ def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
 def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: bool = False) -> Steps[RaiseResult]:
     """Delete ``lock`` with its counter paths, if its epoch is at most ``cutoff`` and it has no contenders.
 
-    If the attempt ``own`` holds the lock, its node and the waiters behind it are deleted too. The waiters then requeue
-    in the lock's next epoch. Raises `NamespaceDamaged` or `SessionLost`.
+    To raise a lock that has contenders, the repair first acquires it, and passes that attempt as ``own``. The attempt's
+    node and the waiters behind it are then deleted too, and the waiters requeue in the recreated lock. Raises
+    `NamespaceDamaged` or `SessionLost`.
     """
     tries = 0
     while True:
@@ -261,7 +269,8 @@ def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: b
         if (epoch := load_lock_epoch(lock, unwrap(found).data)) > cutoff:
             return RaiseResult(RaiseStatus.ABOVE)
         counters = []
-        for name in sorted({*unwrap(children).names, str(epoch)}):  # a listing can be incomplete; see `list_locks`
+        # Always include the current epoch's counter path, which a restarted server may not list; see `list_locks`.
+        for name in sorted({*unwrap(children).names, str(epoch)}):
             if not (name.isascii() and name.isdecimal()):
                 return RaiseResult(RaiseStatus.BUSY, f"{lock}/{name}")
             counters.append(f"{lock}/{name}")
@@ -271,7 +280,9 @@ def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: b
             f"{counter}/{name}" for counter, listing in existing.items() for name in sorted(unwrap(listing).names)
         ]
         if inside and all(_is_in_semaphore(path) for path in inside):
-            return RaiseResult(RaiseStatus.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
+            # This is a semaphore's queue, whose epoch appears in no token. A semaphore's tokens come from its slots,
+            # which are separate locks and are raised separately.
+            return RaiseResult(RaiseStatus.ABOVE)
         obstacle = next((path for path in inside if not _is_deletable(path, own)), None)
         if obstacle is not None:
             return RaiseResult(RaiseStatus.BUSY, obstacle)

@@ -1,4 +1,9 @@
-"""Opening locks without competing for ``/epoch``. The proof is in docs/internals/protocol.md, "Shared epochs"."""
+"""Opening locks in a *shared epoch*: one epoch that a session uses for many locks.
+
+To *open* a lock is to create its counter path in a new epoch. That normally takes a compare-and-set of ``/epoch``,
+which a distant client can keep losing to others. But the epoch need not be unique: it only has to be above every epoch
+that the same lock name has had. The proof is in docs/internals/protocol.md, "Shared epochs".
+"""
 
 from __future__ import annotations
 
@@ -49,10 +54,11 @@ def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
 
 
 def share_epoch(layout: Layout, lock: str, namespace: Namespace, lock_node: Node | None = None) -> Steps[None]:
-    """Try once to issue a shared epoch, after losing the compare-and-set of ``/epoch`` for ``lock``.
+    """Try once to obtain a shared epoch, after the caller has lost the compare-and-set of ``/epoch`` to open ``lock``.
 
-    The epoch is stored in ``namespace.shared``. ``lock_node`` is the lock's node as it was read before that race. If
-    another client has opened the lock since, the caller can simply join it, so no epoch is issued.
+    On success, the epoch is stored in ``namespace.shared``. ``lock_node`` is the lock's node as the caller read it
+    before the compare-and-set, or ``None`` if it did not exist. If another client has opened the lock since then, the
+    caller can queue in that client's epoch, so no shared epoch is issued.
     """
     locks, node, current = yield from read(Exists(layout.locks), Get(layout.epoch), Get(lock))
     is_opened = isinstance(current, Node) and (lock_node is None or current.data != lock_node.data)
@@ -75,9 +81,14 @@ def _issue(layout: Layout, namespace: Namespace, locks: Stat | Exception, node: 
 def open_shared(
     attempt: Attempt, session: SessionView, namespace: Namespace, lock_node: Node | None = None
 ) -> Steps[CachedLock | None]:
-    """Open the lock in a shared epoch, with the attempt's node as its first contender. Return ``None`` on failure.
+    """Open the lock in a shared epoch, with the attempt's node as its first contender.
 
-    ``lock_node`` is the lock's node if it exists. It must have had no children, and its counter path must be missing.
+    Return ``None`` if no shared epoch can be used, or after a lost race or a lost response. The caller then reads the
+    lock again.
+
+    ``lock_node`` is the lock's node as the caller has read it, or ``None`` to create the lock. Pass an existing node
+    only if it had no children, and a read by path also found its counter path missing: a server can omit children from
+    the count (see `_lock_nodes.list_locks`).
     """
     epoch = yield from _reserve(attempt, session, namespace, lock_node)
     if epoch is None:
@@ -95,10 +106,12 @@ def open_shared(
 
 
 def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_node: Node | None) -> Steps[int | None]:
-    """Reserve the lock's node, and return the shared epoch in which to open it, or ``None`` on failure.
+    """Prepare the lock's node for `open_shared`, and return the shared epoch to use, or ``None`` on failure.
 
-    The reservation is the *marker*, a unique ephemeral child of the lock's node. If that node does not exist, it is
-    created as a *placeholder*, which has no counter path yet.
+    This creates the *marker*, an ephemeral child of the lock's node whose name is unique to the attempt. The
+    transaction that opens the lock deletes the marker, and therefore fails if the lock was deleted and recreated in
+    between, which could make the shared epoch too low. If the lock's node does not exist, it is created with the marker
+    as a *placeholder*: a lock that has no counter path yet.
     """
     layout, lock, shared = attempt.layout, attempt.lock_path, namespace.shared
     if shared is None or not may_share(attempt):
@@ -117,16 +130,18 @@ def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_
         return None
     if not isinstance(created, ConnectionLost | NoNode | NodeExists):
         unwrap(created)
-    # The opening checks only the version of the lock's node. A lock that was deleted and recreated since the read can
-    # have the same version and an open counter path, so compare the creation ids.
+    # The transaction in `open_shared` checks that the lock's node still has the version of `lock_node`. But if the lock
+    # was deleted and recreated before the marker was created, the new node can have that version too, while other
+    # clients are using it. Compare the creation ids to detect that.
     is_same = lock_node is None or (isinstance(again[0], Node) and again[0].stat.czxid == lock_node.stat.czxid)
     if created is None and isinstance(node, Node) and is_same:
         issued = load_epoch(layout.epoch, node.data)
         former = 0 if lock_node is None else load_lock_epoch(lock, lock_node.data)
         if shared.deletions is None or deletions(locks) != shared.deletions or not former < shared.epoch <= issued:
-            # The shared epoch may not be above this name's earlier epochs, for example because a lock was deleted since
-            # it was issued, so issue a new one. The earlier epochs were all opened before the marker existed, and
-            # `issued` was read after that, so none of them is above it.
+            # The cached shared epoch may be unsafe for this lock, so issue a new one. For example, if any lock was
+            # deleted since it was issued, that could have been a lock of this name with the same or a higher epoch,
+            # whose tokens would be issued again. The new epoch, `issued + 1`, is safe: all earlier epochs of this name
+            # were opened before the marker was created, and `issued` was read after that.
             is_contended = issued > shared.epoch  # without contention, the plain compare-and-set is faster
             shared = yield from _issue(layout, namespace, locks, node)
             namespace.shared = shared if is_contended else None

@@ -3,9 +3,11 @@
 This cannot revoke a grant or reissue a token. ZooKeeper does not delete a node that has children, so a deleted lock has
 no contenders, and the next acquisition recreates it in a higher epoch.
 
-ZooKeeper records only the zxid of a lock's last use, not its time. The time is bounded by the next higher zxid that has
-a timestamp in some node's stat. Those of temporary locks disappear within minutes, so `record_timestamp` writes one
-that lasts.
+How long a lock has been idle must be inferred. For the last creation or deletion of a child, ZooKeeper records only the
+zxid (transaction id), not the time. But every node's stat has both the zxid and the time of its creation and of its
+last data change. Zxids increase over time, so any such pair with an equal or higher zxid gives the latest time at which
+the lock can have been used. The pairs of temporary locks disappear with their nodes within minutes, so
+`record_timestamp` writes one to a lock that remains.
 """
 
 from __future__ import annotations
@@ -34,10 +36,11 @@ from ._operations import (
 
 
 class ZxidTimes:
-    """Bounds on the times of transactions, collected from the stats of lock nodes.
+    """Finds the zxids on either side of ``time`` (Unix time), from the zxids and timestamps in the stats of lock nodes.
 
-    ``last_before`` is the highest zxid that is known to precede ``time`` (Unix time), or 0 if there is none.
-    ``first_after`` is the lowest zxid that is known to follow it, or infinity if there is none.
+    ``last_before`` is the highest zxid that is known to be from ``time`` or earlier, or 0 if there is none.
+    ``first_after`` is the lowest zxid that is known to be later, or infinity if there is none. A zxid between the two
+    could be on either side.
     """
 
     def __init__(self, time: float) -> None:
@@ -55,9 +58,11 @@ class ZxidTimes:
 
 
 def has_timestamp(lock: LockNodes) -> bool:
-    """Return whether one of the lock's nodes was written at or after its last use, so that its time bounds that use.
+    """Return whether one of the lock's nodes was created or had its data set at or after the lock's last use.
 
-    Do not call `record_timestamp` on such a lock: it would overwrite that time with a later one, a worse bound.
+    That node's ``mtime`` then shows that the lock has been idle at least since that time. Do not call
+    `record_timestamp` on such a lock: it could replace the ``mtime`` with the current time, and the lock would appear
+    to have been idle for less time.
     """
     return any(stat.mzxid >= lock.last_used for stat in lock.stats)
 

@@ -93,7 +93,9 @@ class EtcdClient:
             return
         self._is_closed = False
         self._leases: dict[str, Callable[[str], None]] = {}  # the loss callback of each lease, by id
-        self.held: dict[str, tuple[threading.Thread, object]] = {}  # each grant's acquiring thread and lease, by key
+        # Maps the etcd key of each held lock to the thread that acquired it and its lease. A waiter looks up the
+        # holder's key here, to detect that it would wait for its own thread (`WouldDeadlock`).
+        self.held: dict[str, tuple[threading.Thread, object]] = {}
         self._connections = [
             create_pool(host, port, (self._tls or ssl.create_default_context()) if secure else None)
             for secure, host, port in self._endpoints

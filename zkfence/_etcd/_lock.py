@@ -84,9 +84,15 @@ class EtcdLock:
     def acquire(self, *, timeout: Duration | None = None) -> EtcdGrant:
         """Wait for the lock and return a grant.
 
-        ``timeout`` (seconds or a duration) covers the whole call. ``None`` waits indefinitely and 0 makes one attempt.
-        Raises `LockTimeout`, `NoAnswer` if etcd did not respond, `WouldDeadlock` if this thread already holds the lock,
-        or `AccessDenied`. Requests and tasks that share a thread are treated as in `zkfence.FencedLock.acquire`.
+        ``timeout`` (seconds or a duration) covers the whole call, and ``None`` waits indefinitely. When it expires, the
+        call raises `LockTimeout`, or `NoAnswer` if etcd did not respond. It raises `WouldDeadlock` instead of waiting
+        if this thread already holds the lock; see `zkfence.FencedLock.acquire` for requests and tasks that share a
+        thread.
+
+        ``timeout=0`` makes one attempt, which can take up to the lock's ``ttl``. It raises `LockTimeout` if the lock is
+        busy, even if this thread is the holder, and `NotConnected` if etcd does not respond.
+
+        With any timeout, it can raise `AccessDenied`, or `NotConnected` if the client is closed.
         """
         timeout = None if timeout is None else seconds(timeout, "timeout")
         grant = self.try_acquire() if timeout == 0 else self._acquire(timeout)

@@ -51,14 +51,19 @@ class _Lock(LockBase):
         """Wait for the lock and return a grant.
 
         ``timeout`` covers the whole call: seconds, a ``timedelta`` or a string such as ``"5m"``. ``None`` waits
-        indefinitely and 0 makes one attempt. If the session expires, the call rejoins the queue at the back.
+        indefinitely. If the session expires, the call rejoins the queue at the back.
 
-        Raises `LockTimeout`, `LockCancelled` after `cancel`, `WouldDeadlock` if this thread already holds the lock,
-        `NotConnected` if the client is not running, `TooManyLocks` or `AccessDenied`. A failed call leaves no node
-        behind. Do not call it from a kazoo watch callback, whose thread is needed to wake it.
+        Raises `LockTimeout`, `LockCancelled` after `cancel`, `NotConnected` if the client is not running,
+        `TooManyLocks` or `AccessDenied`. Raises `WouldDeadlock` instead of waiting for a lock that the caller already
+        holds, unless the lock is reentrant. A failed call's node is deleted, in the background if necessary. Do not
+        call this method from a kazoo watch callback: it would block the thread that delivers the event it waits for.
 
-        If another request or task acquired the lock in this thread, the call waits only if it has a ``timeout`` and no
-        event loop runs in the thread. Otherwise it raises `WouldDeadlock`, because the holder may need the thread.
+        ``timeout=0`` makes one attempt, which can take up to the session timeout. It raises `LockTimeout` if the lock
+        is busy, even if the caller is the holder, and `NotConnected` if ZooKeeper does not respond.
+
+        A thread pool or an event loop runs several requests or tasks in one thread. If another of them acquired the
+        lock in this thread, it may need the thread to release it. The call therefore waits only if it has a ``timeout``
+        and no event loop runs in the thread, and otherwise raises `WouldDeadlock`.
         """
         if timeout is not None:
             timeout = seconds(timeout, "timeout")

@@ -212,7 +212,9 @@ class LockBase:
                 raise WouldDeadlock(self.name, f"token {own[0].token.dotted}", self._deadlock_advice(own[0]))
         if not (wait and self._would_deadlock(held)) or may_queue(timeout):
             return None
-        if self._reentrant and held[0].granted.attempt.kind == self._kind == READ:  # readers can safely share a hold
+        # Another request or task holds the read lock in this thread, and the caller must not wait for it. Readers do
+        # not exclude each other, so a reentrant reader can reuse that `Holding` instead of raising `WouldDeadlock`.
+        if self._reentrant and held[0].granted.attempt.kind == self._kind == READ:
             record_hold(held[0])
             return held[0]
         raise WouldDeadlock(self.name, f"token {held[0].token.dotted}", SHARED_THREAD)
@@ -277,20 +279,23 @@ class SimpleLockBase(LockBase):
     ) -> None:
         """Create a lock object. Raises `InvalidName` for an invalid name.
 
-        :param name: any string of up to 255 bytes in UTF-8.
+        :param name: any non-empty string of up to 255 bytes in UTF-8.
         :param namespace: an absolute path, created on first use. Defaults to the client's configured namespace, or
             ``/zkfence``.
         :param info: a short description, shown in lists of contenders.
         :param acl: the ACL for new nodes. Defaults to the client's ``default_acl``, or else the namespace's ACL.
         :param reentrant: give a thread or task that already holds the lock another grant with the *same* token, instead
             of raising `WouldDeadlock`. The last release frees the lock. Jobs of a plain ``ThreadPoolExecutor`` that run
-            in one thread count as one holder, so a job must release the lock before it returns.
+            in one thread count as one holder, so a job must release the lock before it returns. Otherwise the next job
+            in that thread gets the same token, and both can write.
         :param raise_if_lost: raise `LockLost` at the end of a ``with`` block if the lock is known to be lost and the
             block raised no exception.
-        :param session_timeout: the negotiated session timeout, if the client cannot report it. It applies to all locks
-            of the client. See `Grant.deadline_is_verified`.
-        :param temporary: let ZooKeeper remove the lock's nodes once it is idle, for names such as one per order. Tokens
-            still increase, but each reopening can use one of the namespace's 2**32 epochs.
+        :param session_timeout: the session timeout that the server granted. Pass it if ``client`` is your own
+            ``KazooClient`` and is already connected, because zkfence cannot read the value from such a client. It
+            applies to all locks of the client. See `Grant.deadline_is_verified`.
+        :param temporary: let ZooKeeper remove the lock's nodes once it has no holder or waiter. Use this if there are
+            many short-lived names, such as one per order. Tokens still increase, but each time that the lock is
+            recreated, it can use up one of the namespace's 2**32 epochs.
         """
         super().__init__(
             client,

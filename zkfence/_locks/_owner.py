@@ -1,11 +1,14 @@
 """Tells apart the requests and tasks that use blocking locks on one thread.
 
-A thread pool or an event loop runs other work on a thread while a lock that was acquired there is still held. Web
-frameworks and asyncio give each request or task a copy of some `contextvars` context. Each hold is therefore recorded
-in the context that acquires it, where only that context and its later copies can see it. One id per context would not
-work: every request would inherit it from a parent context that had used a lock before.
+A thread pool or an event loop runs other work on a thread while a lock that was acquired there is still held, so the
+thread alone does not identify the holder. Web frameworks and asyncio run each request or task in its own copy of a
+`contextvars` context. Each *hold* (the object that represents a held lock: a `Holding`, or an etcd lease) is therefore
+recorded in the context that acquires it, where only that context and its later copies can see it.
 
-The exception is a hold that the main thread acquires outside any event loop; see `_program_holds`.
+Storing an owner id in each context would not work. If a parent context had already been given an id, all requests would
+inherit that id with their copies, and would count as one holder.
+
+A hold that the main thread acquires outside any event loop is not recorded in a context; see `_program_holds`.
 """
 
 from __future__ import annotations
@@ -27,9 +30,9 @@ SHARED_THREAD: Final = (
 _References: TypeAlias = tuple[ref[object], ...]
 
 # The holds that this context has acquired, as (recent, older). The references are weak, because a release may run in
-# another context, which cannot change this variable. Each acquisition removes the dead references among the recent
-# holds. A context may hold thousands of locks, so the older ones are checked only once there are `_MAX_RECENT` recent
-# ones.
+# another context, which cannot remove the hold from this variable. Each acquisition removes the dead references from
+# `recent`. A context may hold thousands of locks, and scanning them all each time would be slow, so `older` is scanned
+# only when `recent` has reached `_MAX_RECENT` entries and is merged into it.
 _holds: Final[ContextVar[tuple[_References, _References]]] = ContextVar("zkfence_holds", default=((), ()))
 _MAX_RECENT: Final = 32
 # The holds that the main thread acquired outside any event loop. They belong to the program as a whole, so every task
@@ -52,7 +55,8 @@ def record_hold(hold: object) -> None:
 def is_own(hold: object, owner: object) -> bool:
     """Return whether the calling request or task acquired ``hold``.
 
-    ``owner`` is the caller's thread, task or greenlet, and is already known to be the one in which it was acquired.
+    ``owner`` is the current thread, asyncio task or greenlet. Call this only after verifying that ``hold`` was acquired
+    in ``owner``: this function only distinguishes the requests and tasks that share one thread.
     """
     if not isinstance(owner, threading.Thread):  # tasks and greenlets are not shared between requests
         return True
@@ -66,8 +70,9 @@ def is_own(hold: object, owner: object) -> bool:
 def may_queue(timeout: float | None) -> bool:
     """Return whether the caller may wait for another request or task that acquired the lock in this thread.
 
-    The holder may need this thread to continue. An event loop certainly does. A pool usually has other threads, and the
-    timeout ends the wait if it has none.
+    Waiting blocks this thread, which the lock's holder may need in order to finish and release the lock. If an event
+    loop runs here, the holder certainly needs it, so waiting is never allowed. In a thread pool, the holder can usually
+    continue in another thread, but all of them may be blocked too, so the wait needs a finite timeout.
     """
     return timeout is not None and timeout < math.inf and not _is_loop_running()
 
@@ -77,7 +82,8 @@ def _is_main_program() -> bool:
 
 
 def _is_loop_running() -> bool:
-    if asyncio := sys.modules.get("asyncio"):  # slow to import, and no loop can run unless it is imported
+    # Do not import asyncio, which is slow. If the program has not imported it, no event loop can be running.
+    if asyncio := sys.modules.get("asyncio"):
         with suppress(RuntimeError):
             return bool(asyncio.get_running_loop())
     return False

@@ -99,15 +99,17 @@ def send(
 
 
 class Throttling:
-    """Counts consecutive throttled batches, for the backoff.
+    """Counts the consecutive batches that an overloaded server has throttled. The retry delay grows with the count.
 
-    Reads and writes count separately, or a loop that reads before each throttled write would never back off.
+    A batch that is not throttled resets the count. Read-only batches and batches with a write have separate counts:
+    otherwise, in a loop that reads before each throttled write, every successful read would reset the delay.
     """
 
     __slots__ = ("_counts",)
 
     def __init__(self) -> None:
-        self._counts: dict[bool, int] = {}  # keyed by whether the batches write
+        # The key is True for batches that contain a write, and False for read-only batches.
+        self._counts: dict[bool, int] = {}
 
     def count(self, batch: Batch) -> int:
         return self._counts.get(_writes(batch), 0) if self._counts else 0
@@ -135,7 +137,8 @@ def extend_lease(session: Session, session_id: int | None, batch: Batch, replies
 _log: Final = get_logger()
 # Seconds to wait for responses after a connection change. kazoo can drop a request queued just as the session expires.
 RESPONSE_GRACE_PERIOD: Final = 1.0
-_INTERRUPT_POLL_INTERVAL: Final = 0.5  # seconds
+# The longest uninterrupted wait in seconds, so that signals are handled promptly; see `Driver._wait`.
+_INTERRUPT_POLL_INTERVAL: Final = 0.5
 _LEAVE_BATCH: Final = 100
 _REJECTION_RETRY_DELAY: Final = 5.0  # seconds before retrying a deletion that ZooKeeper rejected
 
@@ -283,10 +286,12 @@ class Driver:
             self._wait(self._remaining)
 
     def _wait(self, timeout: Callable[[], float | None]) -> None:
-        """Wait for the next wakeup. Raises `DeadlinePassed`.
+        """Wait for a response, a watch event or a cancellation. Raises `DeadlinePassed`.
 
-        It waits in short intervals, because Python defers two things until a blocking wait returns: the handler of a
-        signal that arrived just before it, and an exception that another thread sets, as Dramatiq's time limit does.
+        The wait is split into short intervals so that the thread can be interrupted. While a thread is blocked, Python
+        does not run the handler of a signal that arrived just before it blocked. Nor does it raise an exception that
+        another thread has injected with ``PyThreadState_SetAsyncExc``, which is how the task queue Dramatiq enforces
+        time limits. Both take effect when the current interval ends.
         """
         while not self._woken.wait(cap_timeout(timeout(), _INTERRUPT_POLL_INTERVAL)):
             pass  # `timeout()` raises once the deadline has passed

@@ -32,7 +32,9 @@ class HeldLocks(HeldLocksBase):
     def __init__(self, session: Session) -> None:
         self.session = session
         self._by_path: dict[str, Holding] = {}
-        self._by_lock: dict[str, set[Holding]] = {}  # the temporary locks whose lock node is watched too
+        # The held temporary locks, keyed by the path of the lock's node. `_verify` watches that node in addition to the
+        # contender's node, and this index finds the holders to check when that watch fires.
+        self._by_lock: dict[str, set[Holding]] = {}
         self._by_owner: dict[object, dict[str, tuple[Holding, ...]]] = {}  # tuples use less memory than lists
         self._unwatched: list[Holding] = []  # granted since the last call of `watch`
         self._unwatched_before: list[Holding] = []  # granted between the last two calls of `watch`
@@ -203,8 +205,9 @@ class HeldLocks(HeldLocksBase):
                 path, czxid = attempt.path, attempt.czxid
                 if self._by_path.get(path) is holding:
                     nodes.append((holding, path, czxid, path))
-                    # Watch a temporary lock's own node too, because a server can delete that node while the contender's
-                    # node still exists; see `is_orphaned`.
+                    # For a temporary lock, also watch the lock's node (the parent of its counter paths). A server bug
+                    # can delete it while the contender's node still exists, and another client could then acquire the
+                    # lock; see `is_orphaned`.
                     if attempt.temporary:
                         self._by_lock.setdefault(attempt.lock_path, set()).add(holding)
                         nodes.append((holding, path, czxid, attempt.lock_path))

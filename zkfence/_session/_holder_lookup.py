@@ -89,7 +89,11 @@ class HolderLookup:
         return remaining
 
     def timed_out(self, timeout: float, guid: str) -> LockTimeout:
-        """Return the error for the acquisition ``guid``: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive."""
+        """Return the error for a timed-out acquisition: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive.
+
+        ``guid`` identifies the acquisition's contender node, to recognize whether the holder that was found is the
+        caller.
+        """
         session, query = self._session, self._query
         if query is None:  # the wait never started, because ZooKeeper was unresponsive or the client was busy
             has_response, holder = session.last_write_at >= self.started_at, None
