@@ -11,17 +11,18 @@ from datetime import UTC, datetime, timedelta
 
 import psycopg
 import pytest
+import redis
 
 import zkfence
 from zkfence import FencedLock, GrantReleased
-from zkfence_receivers import PostgresReceiver, StaleToken
+from zkfence_receivers import PostgresReceiver, RedisReceiver, StaleToken
 
 from ..tools.pages import ROOT, blocks
 from ..tools.waiting import TIMEOUT, eventually
 
 pytestmark = pytest.mark.slow
 
-RECIPES = "\n".join(block.code for block in blocks(ROOT / "docs" / "recipes.md") if "\ndef " in block.code)
+RECIPES = "\n".join(block.code for block in blocks(ROOT / "docs" / "recipes.md") if "def " in block.code)
 # Fires a tick for each line of input. A job with the word "hang" never returns.
 SCHEDULER = """
 import sys
@@ -75,10 +76,15 @@ def schedulers(zookeeper, postgres, store, tmp_path):
 
 
 @pytest.fixture
-def hold_at_most():
+def recipes():
     names = {}
     exec(RECIPES, names)
-    return names["hold_at_most"]
+    return names
+
+
+@pytest.fixture
+def hold_at_most(recipes):
+    return recipes["hold_at_most"]
 
 
 def fire(scheduler, line):
@@ -122,6 +128,34 @@ def test_crash_before_the_write_repeats_the_job_once(schedulers, runs, zk):
 
     assert sorted(map(has_run, others)) == [False, True]
     assert runs() == [TICKS[0]] * 2
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_async_job_is_rejected_and_its_tick_is_not_stored(zk, store, recipes):
+    async def job(tick):
+        pass
+
+    tick = datetime.fromisoformat(TICKS[0])
+    with pytest.raises(TypeError, match="async"):
+        recipes["run_once"](zk, store, "report", tick, job)
+    assert recipes["run_once"](zk, store, "report", tick, print)
+
+
+def test_job_that_runs_out_of_time_is_repeated_without_counting_twice(zk, redis_server, recipes):
+    def count(tick, pipe):
+        pipe.incr("runs")
+
+    def count_and_hang(tick, pipe):
+        count(tick, pipe)
+        eventually(lambda: FencedLock(zk, "count").holder() is None, "the timer releases the lock")
+
+    with redis.Redis.from_url(f"redis://{redis_server}") as client:
+        arguments = zk, client, RedisReceiver(client), "count", datetime.fromisoformat(TICKS[0])
+        with pytest.raises(GrantReleased):
+            recipes["apply_once"](*arguments, count_and_hang, 2)
+
+        assert [recipes["apply_once"](*arguments, count, 600) for _ in range(2)] == [True, False]
+        assert client.get("runs") == b"1"
 
 
 def test_hung_holder_is_released_and_cannot_write(zk, store, hold_at_most):
