@@ -51,8 +51,8 @@ class _RolledBack(Exception):
 def _read_unclaimed(receiver: Receiver) -> None:
     """Read a resource that has no mark, to test the permissions that a worker's first claim of a resource needs.
 
-    The claim in `trial_claim` would miss them, because its resource has a mark from the second check on. For example,
-    S3 reports that an object does not exist only to a user with s3:ListBucket, and a claim in Redis reads the key that
-    holds the floors only if the resource has no mark.
+    The claim in `trial_claim` does not test those permissions, because its resource keeps the mark from the first
+    health check. A resource without a mark can need more permissions: S3 reports that an object does not exist only to
+    a user with s3:ListBucket, and a claim in Redis reads the key that holds the floors only if there is no mark.
     """
     receiver.perform(Request(f"{RESOURCE}-unclaimed", Action.READ, Stamp(Token(1), LOCK, mode=Mode.READ)))

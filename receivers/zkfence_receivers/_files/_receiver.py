@@ -273,15 +273,16 @@ class FileReceiver(VersionedReceiver):
         return stems_with(self._root, ".versions")
 
     def _marked_names(self) -> list[str]:
-        """Return the encoded names of all resources that have a mark."""
+        """Return the encoded names of all resources that have a mark. ``+store.mark`` is the store's metadata file."""
         return [stem for stem in stems_with(self._root, ".mark") if stem != "+store"]
 
     def _prepare_adoption(self, stored_name: str) -> tuple[str, Mark] | None:
         """Prepare a resource for ``zkfence receiver recover``, if its data file has lost its extended attribute.
 
-        ``stored_name`` is an encoded name from `_marked_names`. If the attribute is lost, update the mark and return
-        the resource's name and the mark, so that the caller can acquire the resource's lock and call `adopt`. Otherwise
-        return ``None``. Raises a `ReceiverError`, such as `MarkCorrupt`, if the resource's files cannot be read.
+        ``stored_name`` is an encoded name from `_marked_names`. If the attribute is lost, update the mark's ``written``
+        token (see below) and return the resource's name and the mark. The caller can then acquire the ZooKeeper lock
+        that the mark names, and call `adopt`. If the attribute is not lost, return ``None``. Raises a `ReceiverError`,
+        such as `MarkCorrupt`, if the resource's files cannot be read.
         """
         resource = resource_at(self._root, stored_name)
         with translated(resource), self._locks.hold(FileNames.of(resource).lock, resource) as lock:

@@ -144,8 +144,8 @@ def _opening(path: Path) -> Iterator[ExitStack]:
 def _read_keeping(meta: Directory, xattrs: bool, *, recovering: bool = False) -> Keeping | None:
     """Return whether the store uses extended attributes or sidecar files, or ``None`` if the store is new.
 
-    An existing store must open even on a full disk, so this normally only reads. The exception is ``recovering``: if
-    the store's metadata file has lost its extended attribute, the file is then rewritten with the attribute.
+    An existing store must open even on a full disk, so this normally writes nothing. It writes only if ``recovering``
+    is true and the store's metadata file has lost its extended attribute: it then rewrites the file with the attribute.
     """
     raw = meta.read(_STORE.mark)
     if raw is None:

@@ -13,8 +13,8 @@ class NoResponse(Exception):
     """No response arrived from the gateway, so the request may or may not have been applied.
 
     ``retryable`` is true if the client's connection broke, or if a proxy responded with 502 or 504 because it got no
-    response from the gateway. It is false in all other cases, such as the client's own read timeout. It does not mean
-    that a retry is safe: `HttpReceiver.perform` decides that from the request.
+    response from the gateway. It is false in all other cases, such as the client's own read timeout. A true value does
+    not mean that a retry is safe: `HttpReceiver.perform` decides that from the request.
     """
 
     def __init__(self, reason: str, *, retryable: bool = False) -> None:

@@ -44,9 +44,9 @@ class LingeringClose:
 
         async def respond(message: Message) -> None:
             # Send "Connection: close". On a connection that stays open, the ASGI server would itself discard the rest
-            # of the body, without any limit on size or time. For 413 (body too large), that is what we want: the client
-            # has passed the key check, and it might read the response only after it has sent the whole body, so cutting
-            # it off would hide the error from it.
+            # of the body, without any limit on size or time. Omit the header for 413 (body too large), to let the
+            # server discard everything: that client has passed the key check, and might read the response only after it
+            # has sent the whole body, so it would miss the error if the connection were closed earlier.
             if unread and message["type"] == "http.response.start" and message["status"] != 413:
                 message = {**message, "headers": [*message["headers"], (b"connection", b"close")]}
             elif unread and message["type"] == "http.response.body" and self._lingering < _MAX_CONNECTIONS:

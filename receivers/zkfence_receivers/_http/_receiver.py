@@ -38,12 +38,13 @@ from ._wire import (
 )
 
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE})
-# A body of up to this many bytes is sent as POST without probing first (see `HttpReceiver._accepts_large_post`). A
-# proxy forwards it in one piece with the headers, so the upload is finished before an old gateway can reject it.
+# A body of up to this many bytes is sent as POST without first probing for a gateway of 0.4.0 or earlier (see
+# `HttpReceiver._accepts_large_post`). A proxy forwards so small a body in one piece with the headers, so the upload is
+# finished before such a gateway can reject the request.
 _SMALL_BODY: Final = 8192
 _PROBE_TIMEOUT: Final = 1.0  # seconds
-# The maximum number of probes for an old gateway. Several gateways may share one address behind a round-robin proxy, so
-# that each probe reaches only one of them.
+# The maximum number of probes that `HttpReceiver._accepts_large_post` sends. One is not enough, because several
+# gateways may share an address behind a round-robin proxy, and each probe reaches only one of them.
 _PROBES: Final = 8
 
 
@@ -56,8 +57,8 @@ class HttpReceiver(Receiver):
 
     If the connection is lost, or a proxy responds with 502 or 504, the request is retried once. A write or delete is
     retried only if its stamp has a request number (``op``), by which the store recognizes a duplicate and applies the
-    change at most once. A grant's stamps have one, but a delegate's do not, so a delegate's change raises
-    `OutcomeUnknown` instead.
+    change at most once. A grant's stamps have a number, but a stamp from ``grant.delegate()`` does not, so a change
+    with that stamp raises `OutcomeUnknown` instead of being retried.
 
     Marks cannot be reset through a gateway: run ``zkfence receiver reset-mark`` on the store.
     """
@@ -132,8 +133,8 @@ class HttpReceiver(Receiver):
                 return self._attempt(request)
             except NoResponse as error:
                 # Make the next large write probe the gateways again (see `_accepts_large_post`). This failure may mean
-                # that one was downgraded to 0.4.0 or earlier: such a gateway rejects a large POST in mid-upload, which
-                # a proxy reports as 502.
+                # that a gateway was downgraded to 0.4.0 or earlier: such a gateway rejects a large POST in mid-upload,
+                # which a proxy reports as 502.
                 self._all_upgraded = False
                 if lost is not None or not (error.retryable and numbered):
                     raise request_failed(request, error) from error
@@ -186,10 +187,11 @@ class HttpReceiver(Receiver):
     def _accepts_large_post(self) -> bool:
         """Return whether all gateways at this address seem to accept writes and deletes as POST.
 
-        A gateway of 0.4.0 or earlier rejects such a POST without reading its body. If the body is large, a proxy is
-        still uploading when the connection is reset, so it responds with 502 and takes the gateway out of service. To
-        avoid that, probe first with ``GET /data/delete``, which changes nothing. Old gateways lack that route and
-        respond with 404; new ones allow only POST on it and respond with 405. Only a true result is cached.
+        A gateway of 0.4.0 or earlier rejects such a POST without reading its body, and closes the connection. If the
+        body is large, a proxy is still uploading it and misses the rejection. The proxy then responds with 502 and
+        takes the gateway out of service. To avoid that, probe first with ``GET /data/delete``, which changes nothing.
+        Old gateways lack that route and respond with 404; new ones allow only POST on it and respond with 405. Only a
+        true result is cached.
         """
         if not self._all_upgraded:
             self._all_upgraded = not any(self._reaches_old_gateway() for _ in range(_PROBES))

@@ -39,8 +39,8 @@ from ..words import (
 )
 from ..words._errors import ReadOnlyServer
 
-# Changes use POST, because proxies resend PUT and DELETE after a failure. The client would see only the second
-# response, although the first copy may have been applied, or may still be applied after later changes.
+# Changes use POST, because proxies resend PUT and DELETE after a failure. After such a resend, the client sees only the
+# second response, although the first copy may have been applied, or may still be applied after later changes.
 METHODS: Final = {
     Action.READ: ("GET", "/data"),
     Action.WRITE: ("POST", "/data"),
@@ -48,8 +48,8 @@ METHODS: Final = {
     Action.CLAIM: ("POST", "/claim"),
     Action.ADOPT: ("POST", "/adopt"),
 }
-# Gateways of 0.4.0 or earlier accept writes and deletes only on these routes, so the client falls back to them. Newer
-# gateways serve them too, for old clients.
+# The only routes on which gateways of 0.4.0 or earlier accept writes and deletes. The client falls back to these routes
+# when it reaches such a gateway. Newer gateways also serve these routes, for old clients.
 OLD_METHODS: Final = {Action.WRITE: ("PUT", "/data"), Action.DELETE: ("DELETE", "/data")}
 MAX_BYTES: Final = 64 * 2**20  # default limit for a request body
 MARK: Final = "/mark"

@@ -62,8 +62,9 @@ class MySQLSession:
         self._settings = settings
         self.for_users = for_users
         self._connection: Connection | None = None
-        # The connection as the factory returned it. A tracing library such as OpenTelemetry may have wrapped it in a
-        # proxy, which `_connection` omits. A block's cursors are created from this one, so that its SQL is traced.
+        # The connection as the factory returned it, which a tracing library such as OpenTelemetry may have wrapped in a
+        # proxy. `_connection` is the same connection without the proxy. A block's cursors are created from `traced`, so
+        # that the user's SQL is traced.
         self.traced: Any = None
         self.named_locks: list[str] | None = None
         self.watch = CommitWatch()
@@ -123,9 +124,9 @@ class MySQLSession:
 
         if not all(writable := self.start(begin)):
             self._open()  # after a switchover, a new connection to the same address reaches the new primary
-            # A new connection copies the server's global transaction_read_only, which may still be on, and stays
-            # read-only after an operator turns it off. Mark this one as expired, so that the pool reconnects before the
-            # next request.
+            # The server's global transaction_read_only may still be on. A connection copies that setting when it opens,
+            # and so stays read-only even after an operator turns the global setting off. Mark the new connection as
+            # expired, so that the pool reconnects before the next request.
             writable, self.opened = begin(), -math.inf
         return writable
 
@@ -212,8 +213,8 @@ class MySQLSession:
     def release(self, *first: str) -> None:
         """Run the statements in ``first``, then undo the session state that outlasts a block's transaction.
 
-        That releases the block's named locks, clears ``@zkfence_fenced`` (the claims that the triggers of protected
-        tables check), and restores the role that the connection had when it was opened.
+        To undo that state, this releases the block's named locks, clears ``@zkfence_fenced`` (the claims that the
+        triggers of protected tables check), and restores the role that the connection had when it was opened.
         """
         if self.named_locks is None:
             self.run_all(*first)
@@ -287,8 +288,8 @@ class MySQLSession:
             raise TypeError("the connection factory must open a new connection each time")
         _in_use.add(connection)
         connection.autocommit(True)
-        # Read the primary's settings. Proxies route a transaction to the primary, but may send a query outside a
-        # transaction to a replica.
+        # Read the settings inside a transaction, so that they are the primary's. Proxies route a transaction to the
+        # primary, but may send a query outside a transaction to a replica.
         self.run("START TRANSACTION")
         found = self.run(VARIABLES).fetchall()
         self._settings.variables = {text_of(name): text_of(value) for name, value in found}
@@ -337,8 +338,8 @@ class MySQLSessionPool:
         self.limit = limit
         self._idle: list[MySQLSession] = []
         self._closed = False
-        # When a request last found the server read-only or unsafe. Connections opened up to then are replaced before
-        # their next use, because they may all lead to a former primary.
+        # The monotonic time at which a request last found the server read-only or unsafe. Connections opened up to that
+        # time are replaced before their next use, because they may all lead to a former primary.
         self._discarded = -math.inf
         self.reset_after_fork()
         register_fork_hook(self)

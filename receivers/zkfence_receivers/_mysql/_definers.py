@@ -1,4 +1,4 @@
-"""Verifies the definer: the account that created a routine or trigger, and with whose privileges it runs for workers.
+"""Verifies the definer: the account that created a routine or trigger, and whose privileges that object runs with.
 
 When another account calls a routine, privileges that the definer has only through a role may not apply. MariaDB
 activates none of the definer's roles, and MySQL only those that are activated automatically at login. However, when the
@@ -7,7 +7,8 @@ definer itself is the caller, MariaDB keeps the session's current role active. T
 First, a trial call by the definer can succeed although every other account's call would fail. So `lacking` does not
 call the routines: it activates only the roles that would apply for another caller, and tests each privilege directly.
 
-Second, an account whose privileges come from a role does work as a definer, as long as no other account writes.
+Second, on MariaDB, an account that has its privileges only through a role still works as a definer, as long as no other
+account makes writes that run the routines or triggers.
 """
 
 from __future__ import annotations
@@ -42,10 +43,10 @@ _PROBES: Final = {
     "UPDATE": "UPDATE {} SET zkfence_missing = 0",
     "EXECUTE": "CALL {}()",
 }
-# Selects true if this MariaDB user has an active role but no direct grant of TRIGGER, so that it can have the privilege
-# only through the role. It is always false on MySQL, which skips /*M! */. Unlike `_PROBES`, this reads the catalog,
-# because only DDL statements require TRIGGER. A user without a role needs no test: if that user lacks the privilege,
-# CREATE TRIGGER itself fails.
+# Selects true if this MariaDB user has an active role but no direct grant of TRIGGER, and so can have that privilege
+# only through the role. The result is always false on MySQL, which skips /*M! */. This reads the catalog instead of
+# trying a harmless statement as `_PROBES` does, because only DDL statements require TRIGGER. A user without a role
+# needs no test: if that user lacks the privilege, CREATE TRIGGER itself fails.
 _TRIGGER_IS_FROM_ROLE: Final = """
 SELECT FALSE /*M! OR CURRENT_ROLE() IS NOT NULL AND NOT EXISTS (SELECT 1 FROM (
     SELECT grantee, privilege_type FROM information_schema.user_privileges
@@ -78,9 +79,9 @@ def lacking_for_routines(session: MySQLSession, *, creating: bool = False) -> li
     """Return the privileges that this user would lack as the definer of the routines. Closes the session.
 
     ``creating`` means that the user is about to create ``zkfence_check_floor``. The server grants a procedure's creator
-    EXECUTE on it directly, unless the creator can already execute it. So if EXECUTE is denied now, it will be granted,
-    and is not reported. If it is allowed now, possibly only through a role, no grant will follow, and it is tested like
-    the other privileges.
+    EXECUTE on it directly, unless the creator can already execute it. So if EXECUTE is denied now, the server will
+    grant it, and the result omits it. If EXECUTE is allowed now, possibly only through a role, no grant will follow, so
+    `lacking` tests it like the other privileges.
     """
     will_be_granted = creating and _is_denied(session, "EXECUTE", "zkfence_check_floor")
     return lacking(session, TABLE, _NEEDS | ({} if will_be_granted else {"EXECUTE": ["zkfence_check_floor"]}))

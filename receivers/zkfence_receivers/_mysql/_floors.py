@@ -35,8 +35,8 @@ CREATE TABLE IF NOT EXISTS zkfence_floors (
     token  bigint NOT NULL
 ) ENGINE = InnoDB"""
 # Counts deleted marks. For a resource without a mark, ``zkfence_fence`` compares the latest count with the count in the
-# caller's transaction snapshot. If they differ, the resource's mark may have been retired since the snapshot, which
-# could then lack the previous holder's writes, so the call fails.
+# caller's transaction snapshot. If they differ, the resource may have had a mark that was retired after the snapshot
+# was taken. The snapshot could then lack the previous holder's writes, so the call fails.
 _RETIREMENTS: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_retirements (id tinyint PRIMARY KEY, marks bigint NOT NULL) ENGINE = InnoDB"""
 # The caller has locked the resource's row, so any retirement of an earlier mark has committed, and so has its floor. A
@@ -59,10 +59,11 @@ BEGIN
         SET mark = REPLACE(mark, CONCAT('"written":', 'null'), CONCAT('"written":"', lowest - 1, '"'));
     END IF;
 END"""
-# Both triggers pass a resource's first mark to zkfence_check_floor, which rejects a token below the floor, and fills in
-# the mark's "written" token if that is null. A claim inserts a row without a mark and then updates it, so it fires the
-# update trigger. Only a transaction() block inserts a row with a mark (`_tables.TAKE_OVER`). That mark already has a
-# "written" token, so the insert trigger can check a copy and discard it.
+# Both triggers pass a resource's first mark to zkfence_check_floor, which rejects a token below the floor. If the
+# mark's "written" token is null, the procedure also sets it to the floor minus 1. A claim inserts a row without a
+# mark and then updates it, so the update trigger checks the claim. The only request that inserts a row with a mark is a
+# transaction() block (`_tables.TAKE_OVER`). That mark already has a "written" token and needs no change, so the insert
+# trigger, which runs AFTER INSERT and cannot change the row, passes the procedure a copy.
 #
 # The insert trigger must not reject the load of a dump. A dump restores the floors before the marks, and marks that
 # were not retired can be below a floor. The trigger therefore skips its check in a session that has run mysqldump's
