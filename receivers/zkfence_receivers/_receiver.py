@@ -353,7 +353,8 @@ class Handle:
 EXISTED: Final = b"1"  # stored in the mark as the reply to a deletion
 ABSENT: Final = b"0"
 
-# Keep this text identical to the one in _redis/core.lua: the Redis client compares them to add `FORGOTTEN_ADVICE`.
+# Keep this text identical to the message in _redis/core.lua. `_redis._wire.read_result` adds `FORGOTTEN_ADVICE` to the
+# error only if the server's message equals this text.
 FORGOTTEN: Final = "the store has forgotten a claim that it had acknowledged"
 FORGOTTEN_ADVICE: Final = (
     "Check that this is the database where the claim was made. If it was emptied, restored from a backup or failed "

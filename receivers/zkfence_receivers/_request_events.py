@@ -43,8 +43,8 @@ class _RequestTimer:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         seconds = time.monotonic() - self._started
-        # If one resource rejects a change of several resources, the timers of all of them receive the same error. Its
-        # mark is that of the rejecting resource, so report the mark only in that resource's event.
+        # If one resource rejects a change of several resources, the timers of all of them receive the same error.
+        # ``error.mark`` belongs to the rejecting resource, so report it only in that resource's event.
         mark = error.mark if isinstance(error, Refused) and error.resource == self._resource else None
         _listeners.emit(
             Requested(

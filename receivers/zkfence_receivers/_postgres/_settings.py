@@ -105,12 +105,12 @@ class PostgresSettings:
         return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(key), _milliseconds(limit)))
 
     def terminate_stalled(self, key: int, spared: Iterable[bytes]) -> Statement:
-        """Return a statement that terminates stalled sessions that hold the advisory lock ``key``, with a row for each.
+        """Return a statement that terminates the stalled sessions that hold the advisory lock ``key``.
 
-        A session is stalled if it is waiting for its client and its state has not changed for ``idle_timeout``. The
-        server enforces that timeout itself only between statements. It does not apply it during a COPY, while the
-        client is not reading a result, or while a request has arrived only in part. ``spared`` are the PIDs of sessions
-        to leave running, because their COPY is making progress.
+        The statement returns one row per such session. A session is stalled if it is waiting for its client and its
+        state has not changed for ``idle_timeout``. The server enforces that timeout itself, but only between
+        statements: not during a COPY, while the client is not reading a result, or while a request has arrived only in
+        part. ``spared`` are the PIDs of sessions to leave running, because their COPY is making progress.
         """
         pids = "{" + b",".join(spared).decode() + "}"
         return Statement(_TERMINATE_STALLED, (str(key), _milliseconds(self.idle_timeout), pids))

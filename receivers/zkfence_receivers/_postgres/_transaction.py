@@ -161,8 +161,8 @@ def close_block(
         yield from _resolve_outcome(protocol, block, error, by_user=not committing)
         return
     except InFailedSqlTransaction:
-        # A statement in the block had failed. The INERROR test above misses that with asyncpg, which reports a failed
-        # transaction as INTRANS, so it shows only now that the server has rejected the check.
+        # The server rejected the check because a statement in the block had failed. With asyncpg, the INERROR test
+        # above misses this case, because `status_of` returns INTRANS for that driver's failed transactions.
         yield from _reject_failed(protocol, block)
     except psycopg.Error as error:
         if hasattr(connection, "pgconn") or error.__cause__ is None:
@@ -198,9 +198,9 @@ def _run_check(step: Send | Commit, connection: Connection | AsyncConnection) ->
         yield step
     except DivisionByZero:
         if status_of(connection) is TransactionStatus.IDLE:
-            # The check divides by zero on purpose if it runs in a different transaction. COMMIT is then skipped, so the
-            # connection stays in a failed transaction. An idle connection means that COMMIT did run, and that the
-            # division was in the user's own SQL, such as a deferred trigger.
+            # The check divides by zero on purpose if the open transaction is not the block's. COMMIT is then skipped,
+            # so the connection stays in a failed transaction. An idle connection therefore means that the check passed,
+            # and that COMMIT failed on a division in the user's own SQL, such as a deferred trigger.
             raise
         return False
     return True

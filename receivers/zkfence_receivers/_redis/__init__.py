@@ -7,7 +7,7 @@
 - ``_keys``: key names. ``_wire``: the encoding of requests, responses and marks.
 - ``_connections``, ``_connections_async``: sending, retries and cluster redirections.
 - ``_event_loops``: reuse of an asyncio client across event loops.
-- ``_server``: calls a server's functions, or scripts if it has none.
+- ``_server``: calls zkfence's Lua code as server functions, or as scripts if functions are unavailable.
 - ``_durability``: the check of persistence settings. ``_errors``: translation of redis-py's exceptions.
 - ``_admin``: the ``check`` and ``deploy`` commands.
 - ``_retirement``, ``retire.lua``: floors, and the retirement of marks.

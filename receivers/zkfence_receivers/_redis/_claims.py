@@ -98,8 +98,8 @@ class Claims:
     def check(self) -> None:
         """Raise if any of the grants is known to be lost or released, or was inherited through a fork.
 
-        Call this before taking the request locks with `turn`. If another thread held one of them during a fork, it is
-        never released in the child, which would wait indefinitely instead of getting this error.
+        Call this before taking the request locks with `turn`. A lock that another thread held during a fork is never
+        released in the child, so the child would wait for it indefinitely instead of getting this error.
         """
         for each in self._stamps.values():
             each.check()
@@ -122,10 +122,11 @@ class Claims:
             each._note_duplicate(resource)
 
     def turn(self) -> AbstractContextManager[object]:
-        """Return a context manager that holds every resource's request lock, which keeps its grant's requests in order.
+        """Return a context manager that holds the request lock of every resource, to keep requests in order.
 
-        With one resource, return the lock itself. Unlike a wrapper written in Python, a ``with`` statement directly on
-        an RLock cannot be interrupted by a signal's exception, such as KeyboardInterrupt, in a way that leaves it held.
+        With one resource, return the RLock itself, because a ``with`` statement directly on an RLock always releases
+        it. With a wrapper written in Python, an exception from a signal handler, such as KeyboardInterrupt, could
+        interrupt the wrapper and leave the lock held.
         """
         return self._all_turns() if self._others else self._stamps[self.resource].turn
 
@@ -154,7 +155,7 @@ class Claims:
     def _time_others(self, stack: ExitStack | AsyncExitStack) -> None:
         """Emit a `Requested` event for each resource from ``also=`` when ``stack`` closes.
 
-        The first resource is skipped, because the receiver emits its event when it performs the request.
+        The first resource is skipped, because `Receiver._perform_timed` (or its asyncio counterpart) emits that event.
         """
         for resource in self._others:
             stack.enter_context(timed_request(self._store, resource, Action.CHANGE, self._stamps[resource]))
@@ -179,7 +180,8 @@ class Claims:
             yield
         except ZkfenceError as error:
             if isinstance(error, ReceiverError) and not isinstance(error, _FAILURES_OF_RETRY):
-                # Errors such as `AlreadyApplied` and `OutcomeUnknown` do not suggest that nothing was changed.
+                # Leave errors such as `AlreadyApplied` and `OutcomeUnknown` as they are: they already tell the caller
+                # that the change was, or may have been, applied.
                 raise
             if self._others:
                 raise unknown_change(stamps, f"the retry failed: {error}", error) from error

@@ -220,7 +220,10 @@ class ClusterConnections:
 
 @contextmanager
 def reading_topology() -> Iterator[None]:
-    """Convert redis-py's cluster exceptions, which are not `RedisError`s, to connection errors."""
+    """Convert ``RedisClusterException`` to redis-py's ``ConnectionError``.
+
+    Callers retry or translate only a `RedisError`, and ``RedisClusterException`` does not inherit from that class.
+    """
     try:
         yield
     except RedisClusterException as error:

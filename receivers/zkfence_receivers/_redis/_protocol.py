@@ -266,9 +266,9 @@ class Perform(Call[Reply]):
             keys += request.keys
             script = request.script
             if request.also:
-                # Run a pipeline as a script (EVALSHA), not as a function (FCALL). The server's function may come from
-                # an older release, which would ignore the keys and arguments added below and check only the first mark.
-                # claims.lua describes their layout.
+                # Run a pipeline as a script (EVALSHA), which is selected by the hash of its source. A function (FCALL)
+                # is selected by name, so the server may have it from an older release, which would ignore the keys and
+                # arguments added below and check only the first mark. claims.lua describes those keys and arguments.
                 script, digest = script or SCRIPTS["change"], request.digest
                 for resource, stamp in request.also:
                     other = Keys.of(prefix, resource)
@@ -307,8 +307,8 @@ class Perform(Call[Reply]):
             elif request.script:
                 outcome = response.pop() if isinstance(response[-1], list) else ()
         found = read_result(request.resource, response)
-        # Check the replicas' confirmations before `raise_refusal`. For a duplicate, that can raise AlreadyApplied,
-        # which callers take for success, although a failover could still lose a change that the replicas lack.
+        # Check the replicas' confirmations first, because `raise_refusal` can raise AlreadyApplied for a duplicate.
+        # Callers treat that error as success, but a failover could still lose a change that the replicas lack.
         if found.verdict in (Verdict.ADMITTED, Verdict.DUPLICATE) and (missing := self._replication_error()):
             raise self._unknown(missing)
         request.raise_refusal(found.verdict, found.mark, floor=found.floor)

@@ -210,14 +210,14 @@ class RedisHandle(Handle):
         The commands are sent when the block exits; an exception in the block discards them. Only the tokens of this
         handle and of those in ``also`` are checked, even if the commands change a key that another lock guards.
 
-        Commands may use any key except zkfence's own records, such as marks, and the ``<prefix>:{…}`` keys of resources
-        other than this one and those in ``also``. On a cluster, keys must also be in the resource's hash slot, like
-        those from `key`. Queuing a command with a forbidden key raises `ReceiverError` immediately, and so does queuing
-        a script, a scan, or a blocking or administrative command.
+        Two kinds of keys are forbidden: zkfence's own records, such as marks, and the ``<prefix>:{…}`` keys of any
+        resource that is neither this one nor in ``also``. On a cluster, keys must also be in the resource's hash slot,
+        like those from `key`. Queuing a command with a forbidden key raises `ReceiverError` immediately, and so does
+        queuing a script, a scan, or a blocking or administrative command.
 
         If a command fails, the others are rolled back and `StoreFailed` names the failed one. Subscribers still receive
-        the keyspace notifications of commands that were rolled back. Commands on a large stream may be run last, to
-        avoid copying the stream for a rollback, so their notifications can arrive out of order.
+        the keyspace notifications of commands that were rolled back. Commands on a large Redis stream may be run last,
+        to avoid copying the stream for a rollback, so their notifications can arrive out of order.
 
         :param also: the handles of other resources that the commands change, claimed through the same receiver. Nothing
             is changed unless every resource accepts its token, and a rejection names the resource that caused it.
@@ -252,8 +252,9 @@ class RedisHandle(Handle):
         :param script: the source, as for ``EVAL``, or the result of redis-py's ``register_script``. It must not access
             marks or call ``SELECT``, ``SWAPDB``, ``FLUSHDB`` or ``FLUSHALL``.
         :param keys: the script's ``KEYS``. The same keys are allowed as in a `pipeline`, and a forbidden one raises
-            `ReceiverError` before anything is sent. Declare every key here. If the script passes an undeclared mark, or
-            another resource's key, to ``redis.call``, it fails only at that call, and its earlier writes remain.
+            `ReceiverError` before anything is sent. Declare every key here. If the script uses the key of a mark or of
+            an unrelated resource without declaring it, the script fails only when it passes that key to ``redis.call``,
+            and its earlier writes remain.
         :param args: the script's ``ARGV``.
         :param also: the handles of other resources that the script changes, as in a `pipeline`. Without it, only this
             handle's token is checked.

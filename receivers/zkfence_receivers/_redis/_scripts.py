@@ -42,10 +42,10 @@ class Scripts:
             if why := claims.allowed.rejection_reason(name):
                 claims.reject(why)
         script = fenced_script(code)
-        # script.lua ignores these values. They are in the payload to affect its digest, because the server takes a
-        # request with the same stamp and digest as the last one for a retry, and does not run it. The hash tells
+        # script.lua ignores ``identity``, which is in the payload only to affect the digest. If a request has the same
+        # stamp and digest as the previous request, the server treats it as a retry and does not run it. The hash tells
         # different scripts apart. The nonce is needed if two processes may have claimed with copies of one stamp: they
-        # then use the same request numbers, so the second of two identical calls would be taken for a retry.
+        # then use the same request numbers, so the second of two identical calls would be treated as a retry.
         identity = [script.sha.encode(), self._nonce if claims.may_collide else b""]
         payload = pack_list([pack_list([*map(pack_text, each)]) for each in (names, values, identity)])
 

@@ -3,8 +3,9 @@
 `os.fork` runs the hooks in the child immediately. A server that forks in C, as uWSGI does, bypasses that mechanism, so
 code must also call `notice_fork` before it uses or closes anything that a hook resets.
 
-A hook must be idempotent: if a signal handler interrupts the hooks and raises or calls `notice_fork`, they all run
-again from the start. A hook must not call `notice_fork` itself, which would recurse endlessly.
+A hook must be idempotent, because a signal handler can interrupt the hooks. If the handler calls `notice_fork`, that
+call runs all the hooks again from the start. If the handler raises, the next call does so. A hook must not call
+`notice_fork` itself, which would recurse endlessly.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ class ForkAware(Protocol):
         """Drop inherited state in the forked child. Do not close connections, because the parent still uses them."""
 
 
-# The process whose state is current: the one that imported this module, or the last to have run the hooks. If it
-# differs from os.getpid(), this process is a forked child that has not finished running them.
+# The id of the process that imported this module or, after a fork, last finished running the hooks. If it differs from
+# os.getpid(), this process is a forked child that has not finished running them.
 _pid = os.getpid()
 _hooks: Final[list[Callable[[], None]]] = []
 _instances: Final[weakref.WeakSet[ForkAware]] = weakref.WeakSet()
@@ -39,14 +40,17 @@ def after_fork(hook: Callable[[], None]) -> None:
 
 def register_fork_hook(instance: ForkAware) -> None:
     """Call ``instance.reset_after_fork()`` in every forked child. Only a weak reference is kept."""
-    # If this process was forked in C and the hooks have not run yet, run them before adding the instance. Otherwise a
-    # later `notice_fork` would reset it too, although it was created in this process and has no inherited state.
+    # If this process was forked in C, the hooks may not have run yet. Run them before adding the instance, so that a
+    # later `notice_fork` does not reset an instance that was created in this process and has no inherited state.
     notice_fork()
     _instances.add(instance)
 
 
 def notice_fork() -> None:
-    """Run the hooks if this process was forked and they have not run yet. Other threads wait until they have."""
+    """Run the hooks if this process was forked and they have not run yet.
+
+    If another thread is already running the hooks, wait until that thread has finished.
+    """
     global _pid
     if _pid == (pid := os.getpid()):
         return

@@ -98,9 +98,9 @@ class Pipeline(PipelineBase):
         Raises `AlreadyApplied` if the first attempt succeeded but its results were not stored, because they exceeded
         256 bytes.
 
-        If the retry is rejected or cannot be carried out, the first attempt may still have been applied. On one
-        resource, you get the retry's own error, such as `OutOfOrder` if a later request of the grant has been accepted.
-        On several (``also=``), you get `OutcomeUnknown` again.
+        If the retry is rejected or cannot be carried out, the first attempt may still have been applied. If the
+        pipeline was created without ``also=``, you get the retry's own error, such as `OutOfOrder` if a later request
+        of the grant has been accepted. With ``also=``, you get `OutcomeUnknown` again.
         """
         request = self._previous_request()
         with self._claims.retrying(request.stamps), self._claims.turn():
