@@ -109,8 +109,9 @@ def _restart_after_fork() -> None:
     global _listeners_lock
     _listeners_lock = threading.Lock()
     for listener in listeners:
-        # Starting a thread raises RuntimeError at the system's thread limit, or during interpreter shutdown, where
-        # `_stop_all` can trigger this hook. Leave the listener stopped, so that the remaining fork hooks still run.
+        # Starting a thread raises RuntimeError at the system's thread limit, or during interpreter shutdown (this hook
+        # can run then, because `_stop_all` calls `notice_fork`). Leave the listener stopped, so that the remaining fork
+        # hooks still run.
         with suppress(RuntimeError):
             listener.start()
 

@@ -1,7 +1,7 @@
 """Reports errors that occur during or after the commit of a ``transaction()`` block.
 
-A caller normally takes an exception from the block to mean that it was rolled back, and may run it again. That would
-apply a committed block twice, so these errors must state that it has, or may have, committed.
+A caller normally takes an exception from a block to mean that the block was rolled back, and may run it again. That
+would apply a committed block twice, so these errors must state that the block has, or may have, committed.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ _DATABASE_MODULES: Final = tuple(
 def report_commit(error: BaseException, ended: TransactionEnded) -> None:
     """Tell the caller that the block has committed, although ``error`` was raised.
 
-    ``ended`` is a `TransactionEnded` whose message says so. If ``error`` comes from zkfence, an ORM or a database
-    driver, raise ``ended`` instead, because callers assume that such errors mean a rollback, and would repeat the
-    block. Otherwise add that message to ``error`` as a note and return, so that the program can still catch its own
-    exceptions by type.
+    ``ended`` is a `TransactionEnded` whose message reports the commit. If ``error`` comes from zkfence, an ORM or a
+    database driver, raise ``ended`` instead, because callers assume that such errors mean a rollback, and would repeat
+    the block. Otherwise add the message of ``ended`` to ``error`` as a note and return, so that the program can still
+    catch its own exceptions by type.
     """
     packages = (frame.f_globals.get("__package__") for frame, _ in traceback.walk_tb(error.__traceback__))
     # If asyncpg cannot connect, it raises a plain OSError, which `_reports_outcome` does not recognize as a driver's
@@ -36,7 +36,7 @@ def report_commit(error: BaseException, ended: TransactionEnded) -> None:
 
 
 def note_interrupted_commit(error: BaseException, resource: str) -> None:
-    """Add a note to ``error``, which was raised while a block was committing, that the block may have committed.
+    """Add a "may have been committed" note to ``error``, which was raised while a block was committing.
 
     The note is meant for interruptions, such as a task's cancellation or an exception from a signal handler, which can
     arrive after COMMIT was sent. Errors of zkfence, an ORM or a driver get no note, because they report the outcome

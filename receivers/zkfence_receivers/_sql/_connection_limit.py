@@ -21,13 +21,13 @@ _DEFAULT_LIMIT: Final = 10
 _CEILING: Final = 40
 # Minimum number of seconds between two checks of whether the limit should rise (`ConnectionLimit._grow_if_starved`).
 _CHECK_INTERVAL: Final = 0.1
-# The limit rises after this many consecutive checks have found all slots taken and none of them making progress.
-# Counting checks is safer than measuring elapsed time: a pause of the whole process adds time but no checks, so it is
-# not mistaken for a deadlock.
+# The limit rises after this many consecutive checks have found that all slots are taken and no request that holds one
+# is making progress. Counting checks is safer than measuring elapsed time: a pause of the whole process adds time but
+# no checks, so the pause is not mistaken for a deadlock.
 _IDLE_CHECKS: Final = 5
-# Seconds for which the limit may not rise again after a request failed to connect while it was raised. The server
-# terminates a block that sends nothing for idle_timeout (10 seconds by default). This pause is shorter, so that there
-# is time for another attempt to resolve a deadlock before that happens.
+# Seconds for which the limit may not rise again after a request with an extra slot (`Slot.is_extra`) has failed to
+# connect. The server terminates a block that sends nothing for idle_timeout (10 seconds by default). This pause is
+# shorter, so that the limit can rise once more and resolve a deadlock before the server terminates the stuck blocks.
 _GROWTH_PAUSE: Final = 5.0
 # Requests for one resource run one at a time in the database, so more connections would only wait for its mark.
 _PER_RESOURCE: Final = 3
@@ -46,7 +46,7 @@ class Slot:
         self.outer: Slot | None = None
         self.nested: set[Slot] = set()
         # Returns whether the slot belongs to an open transaction() block that is running the user's Python code, rather
-        # than waiting for the server. The blocking receivers replace this default.
+        # than waiting for the server. The synchronous PostgreSQL and MySQL receivers replace this default.
         self.is_idle: Callable[[], bool] = lambda: False
 
 
@@ -63,13 +63,13 @@ class ConnectionLimit:
 
     A thread pool can cause another deadlock. FastAPI, for example, can open a block in a dependency and then needs a
     thread of its pool to continue that block. If all those threads are waiting for slots, no block can finish and free
-    one. So unless the user has set a limit, it rises while threads are waiting and no open block is running SQL
-    (`_grow_if_starved`). It returns to normal once nothing waits. A slow server does not raise it, because a block that
-    awaits a response counts as running SQL.
+    a slot. So unless the user has set ``max_connections``, the limit rises while threads are waiting and no request
+    that holds a slot is making progress (`_grow_if_starved`). The limit returns to normal once nothing waits. A slow
+    server does not raise the limit, because waiting for its response normally counts as progress.
 
     Blocks that are merely slow in their own Python code look the same as deadlocked ones, so the extra connections may
-    be unnecessary. A request therefore does not fail if the server rejects one, but goes back to waiting
-    (`wait_again`).
+    be unnecessary. If the server rejects an extra connection, the request therefore goes back to waiting (`wait_again`)
+    instead of failing.
     """
 
     def __init__(self, limit: int | None, timeout: float, *, enforced: bool = True) -> None:
@@ -111,7 +111,7 @@ class ConnectionLimit:
     def wait_again(self, slot: Slot) -> None:
         """Give up an extra slot for which no connection could be opened, and wait at the front of the queue.
 
-        An extra slot is one that was granted while the limit was raised. This also resets the limit to normal. A
+        An extra slot is one that was granted while the limit was raised. This method also resets the limit to normal. A
         request with an extra slot must connect before it does anything else, so that it has nothing to undo here.
 
         Callers treat any failure to connect as "too many connections", because the driver provides no error code when
@@ -208,8 +208,8 @@ class ConnectionLimit:
             taken = set(self._taken)
             idle = {slot for slot in taken if all(each.is_idle() for each in (slot, *slot.nested))}
             locked = {name for slot in idle for name in slot.resources}
-            # A request that is not idle normally shows progress. But if it needs a mark that an idle block has locked,
-            # it cannot continue until that block does, so it counts as stuck too.
+            # A request that is not idle normally counts as making progress. But if it needs a mark that an idle block
+            # has locked, it cannot continue until that block ends, so it counts as stuck too.
             starved = len(taken) >= self.limit and not any(locked.isdisjoint(slot.resources) for slot in taken - idle)
             self._idle_checks, self._checked = self._idle_checks + 1 if starved else 0, now
             if self._idle_checks >= _IDLE_CHECKS:

@@ -1,4 +1,4 @@
-"""Detects that the server has closed an idle connection, before a request is sent on it."""
+"""Checks, before a request is sent on an idle connection, whether the server has closed that connection."""
 
 from __future__ import annotations
 

@@ -7,11 +7,12 @@ that order.
    which then run on the session's connection (`Joined`).
 2. For each resource, `Job.run` acquires the in-process lock that keeps the grant's requests in order (`Stamps.turn`).
    It then checks that the grant is not lost or released, and creates a `BlockRequest` with the next request number.
-3. The receiver waits for a slot of its `ConnectionLimit` and takes a connection, unless it uses the ORM's
-   (``PostgresReceiver._block``, ``TransactionRunner.run``).
+3. The receiver waits for a slot of its `ConnectionLimit` and takes a connection (``PostgresReceiver._block``,
+   ``TransactionRunner.run``). A block on an ORM's connection needs neither.
 4. The receiver begins a transaction and writes the new marks (``open_block``, ``BlockOpener``). Where possible, it
-   first tries a conditional write, which needs no prior read. Otherwise it locks the marks' rows, waiting for any
-   transaction that has locked them, and `BlockRequest.admit` accepts or rejects each request.
+   first tries a conditional write, which needs no prior read. If that write is not possible or does not apply, the
+   receiver locks the marks' rows, waiting for any transaction that has locked them, and `BlockRequest.admit` accepts or
+   rejects each request.
 5. The user's SQL runs. `OpenBlock` registers the connection, so that the outbox can verify that it is in a block and a
    forked child can disconnect it. `Guard` detects ORM writes on other connections, which would not be fenced.
 6. The receiver verifies that the transaction from step 4 is still open, and commits (``close_block``,
@@ -111,9 +112,10 @@ class Job:
         A store recognizes a retry by its request number (op) and the digest of its payload. A block's SQL is not known
         in advance, so each request normally gets a random nonce as its payload, which makes its digest unique.
 
-        If ``deduplicate`` is true, the payload is empty instead, so that a block that repeats the op of a committed one
-        raises `AlreadyApplied`. The nonce is still used if another process may be numbering requests from the same
-        stamp, because two different blocks could then have the same op.
+        If ``deduplicate`` is true, the payload is empty instead, so all blocks have the same digest. A block that
+        repeats the op of a committed one then counts as a retry and raises `AlreadyApplied`. The nonce is still used if
+        another process may be numbering requests from the same stamp, because two different blocks could then have the
+        same op, and the second would be mistaken for a retry of the first.
         """
         first, *others = self._stamps.values()
         with first.turn, ExitStack() as stack:  # unlike ExitStack, a plain "with" is signal-safe

@@ -167,10 +167,10 @@ class TransactionBlock:
 def annotate_outcome(error: Exception) -> Generator[None, None, None]:
     """Wrap a call of `TransactionBlock.resolve` that is made because the user's block raised ``error``.
 
-    The caller would assume from ``error`` that everything was rolled back, but the block's own SQL may have committed
-    earlier. If it did, `report_commit` adds a note to ``error`` or raises `TransactionEnded` in its place. If the
-    outcome is unknown, ``error`` gets a note, unless it is a `RetryableError`: then `OutcomeUnknown` is raised in its
-    place, because a retry could repeat committed statements.
+    The user's program would assume from ``error`` that everything was rolled back, but the block's own SQL may have
+    committed the transaction earlier. In that case, `report_commit` adds a note to ``error`` or raises
+    `TransactionEnded` in its place. If the outcome is unknown, ``error`` gets a note, unless it is a `RetryableError`:
+    then `OutcomeUnknown` is raised in its place, because a retry could repeat committed statements.
     """
     try:
         yield

@@ -5,9 +5,10 @@ a child inherits that record but not the locks. Even a new connection in the chi
 lose commits, for example when the parent closes the database and deletes the write-ahead log (WAL) that the child is
 writing to. So before a fork, the pool waits briefly for other threads' requests and closes its idle connections.
 
-A connection stays open if it is still in use, or if the fork skips Python's hooks, as uWSGI's does. The child then
-cannot use the database. It must not close the inherited connections either: relying on the inherited record of locks,
-SQLite could checkpoint and delete the WAL that the parent still uses.
+A connection nevertheless stays open across the fork if it is still in use after that wait, or if the fork skips
+Python's hooks, as uWSGI's does. The pool then rejects the child's requests to that database. The child must not close
+the inherited connections either: relying on the inherited record of locks, SQLite could checkpoint and delete the WAL
+that the parent still uses.
 """
 
 from __future__ import annotations
@@ -266,7 +267,7 @@ _held: list[SqlitePool] = []
 def _leak(connection: Connection) -> None:
     """Keep an inherited connection from ever being closed, even at exit, by adding a reference that is never released.
 
-    The parent still uses the same files, and SQLite's clean-up on close could corrupt the database.
+    Closing it could checkpoint and delete the WAL that the parent process still uses; see the module docstring.
     """
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
 

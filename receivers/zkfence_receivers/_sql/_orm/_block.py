@@ -25,14 +25,15 @@ AUTOCOMMIT: Final = "the SQLAlchemy session is in AUTOCOMMIT mode, where every s
 
 @dataclass(slots=True)
 class Joined:
-    """The ORM's connection, as an adapter passes it to the fence (both are defined in this package's docstring).
+    """The ORM's connection, as an adapter passes it to the fence (the package docstring defines adapter and fence).
 
     ``connection`` is the driver's own connection, without any tracing proxy around it. If ``commits`` is false, the
     fence must not commit, because the block is part of an outer or two-phase transaction that ends later.
 
-    The fence sets the next two fields for the adapter. ``lost`` means that the connection is unusable, so the ORM must
-    discard it. ``before_statement`` is a check that the adapter must run, through `check_statement`, before each of the
-    user's statements. PostgreSQL uses it to reject statements after the user's SQL has ended the transaction.
+    The fence sets ``lost`` and ``before_statement`` for the adapter. ``lost`` means that the connection is unusable, so
+    the ORM must discard it. ``before_statement`` is a check that the adapter must run, through `check_statement`,
+    before each of the user's statements. The PostgreSQL receiver uses this check to reject statements after the user's
+    SQL has ended the transaction.
     """
 
     connection: Any
@@ -134,11 +135,11 @@ class OrmBlock(ABC):
         """Roll back uncommitted changes, and leave the session ready for the next block."""
 
     def _note_cancellation(self, error: BaseException) -> None:
-        """If the block was cancelled during or after its commit, add a note to ``error`` that it may have committed.
+        """Add a "may have been committed" note to ``error`` if the block was cancelled during or after its commit.
 
         `Job.async_run` adds that note to a cancellation that interrupts the commit. But in a cancelled scope, anyio
-        cancels every later await too. The ORM's cleanup can therefore raise a second cancellation, which has no note
-        and reaches the caller instead of the first.
+        cancels every later await too. The ORM's cleanup can therefore raise a second cancellation, which reaches the
+        caller instead of the first and so needs the note as well.
         """
         interrupted = self._exiting and not isinstance(self._guard.ended, Exception | None)
         if (interrupted or self._committed) and not (isinstance(error, Exception) or hasattr(error, "__notes__")):

@@ -163,9 +163,9 @@ def async_block_of(given: Any) -> OpenBlock | None:
 async def async_driver_connection(given: Any) -> Any:
     """Return the DB-API connection behind an ``AsyncSession`` or ``AsyncConnection``, or else ``given`` itself.
 
-    The result is SQLAlchemy's wrapper around the asyncio driver's connection. After ``begin_nested()``, a session sends
-    the SAVEPOINT only when it next needs its connection. Requesting the connection here triggers that, so a statement
-    that the caller runs on the result is undone if the nested transaction rolls back.
+    The DB-API connection is SQLAlchemy's wrapper around the asyncio driver's connection. After ``begin_nested()``, a
+    session sends the SAVEPOINT only when it next needs its connection. Requesting the connection here makes the session
+    send it, so a statement that the caller runs on the result is undone if the nested transaction rolls back.
     """
     if hasattr(given, "sync_session"):
         given = await given.connection()

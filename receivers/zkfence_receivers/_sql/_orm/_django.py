@@ -80,8 +80,9 @@ class DjangoBlock(OrmBlock):
         try:
             atomic.__enter__()
         except Error as error:
-            # The server may have closed the connection while it was idle, as MySQL does after some hours, for example
-            # during a wait for the ZooKeeper lock. Close it here too, so that the second attempt reconnects.
+            # The connection may have been idle for hours, for example during a wait for the ZooKeeper lock, and the
+            # server may have closed it, as MySQL does by default. Close Django's side too, so that the second
+            # __enter__() below reconnects.
             self._connection.close()
             # Libraries such as django-cacheops patch atomic() to track its nesting depth, and count even an entry that
             # failed. Exit that entry before retrying, or they would treat the retry as a nested block.

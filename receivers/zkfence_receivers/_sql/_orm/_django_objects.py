@@ -252,8 +252,8 @@ def _after_refresh(
     _record(instance, fields, _Snapshot(_values(instance), began))
     if instance._state.db and (block := _block_on(instance._state.db)):
         # An earlier save() in this block may have registered a commit hook that records the saved values as the
-        # instance's snapshot, which would overwrite the newer one above. Register another hook with the refreshed
-        # values. It runs later, so they take precedence.
+        # instance's snapshot, which would overwrite the newer snapshot recorded above. Register another hook with the
+        # refreshed values. Hooks run in order of registration, so the refreshed values take precedence.
         block.snapshot_on_commit(instance, fields)
 
 
@@ -312,8 +312,8 @@ def _install() -> None:
     def bulk_create(self: Any, objs: Any, *args: Any, **options: Any) -> Any:
         args = tuple(map(_reiterable, args))
         options = {name: _reiterable(value) for name, value in options.items()}
-        # An upsert overwrites the update_fields of existing rows, so check those for lost updates. If passed by
-        # position, that argument is args[3], after batch_size, ignore_conflicts and update_conflicts.
+        # An upsert overwrites the update_fields of existing rows, so check those fields for lost updates. If passed by
+        # position, update_fields is args[3], after batch_size, ignore_conflicts and update_conflicts.
         objs, updated = list(objs or ()), (args[3] if len(args) > 3 else options.get("update_fields")) or ()
         _check_bulk_write(self, objs, updated)
         written = [None if each._state.adding else updated for each in objs]
@@ -331,8 +331,8 @@ def _install() -> None:
         iterable.__iter__ = _with_query_time(iterable.__iter__)
     ForwardOneToOneDescriptor.get_object = get_object
     # Patch refresh_from_db on Model itself, and on each model that has wrapped the original. Libraries such as
-    # django-model-utils (FieldTracker) install such a wrapper when the model is defined. It keeps a reference to the
-    # unpatched method, so it would bypass a patch of the base class alone.
+    # django-model-utils (FieldTracker) install such a wrapper when the model is defined. The wrapper keeps a reference
+    # to the unpatched method, so it would bypass a patch of the base class alone.
     for model in _with_subclasses(models.Model):
         if _captures(vars(model).get("refresh_from_db"), plain_refresh):
             model.refresh_from_db = _with_snapshot(model.refresh_from_db)

@@ -63,8 +63,8 @@ def _listen(listeners: contextlib.ExitStack, target: object, name: str, listener
 def only_this_task(connection: Any, resource: str) -> Iterator[None]:
     """Reject statements that other asyncio tasks run on ``connection`` while the current task exits the block.
 
-    The driver would queue such a statement behind the block's COMMIT or ROLLBACK. It would then begin a new, unfenced
-    transaction, which the connection's next user could commit.
+    The driver would queue such a statement behind the block's COMMIT or ROLLBACK. The statement would then begin a new,
+    unfenced transaction, which the connection's next user could commit.
     """
     task = asyncio.current_task()
 
