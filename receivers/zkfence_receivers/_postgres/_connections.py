@@ -100,8 +100,9 @@ class PooledConnections(ConnectionSource):
         """Take a connection from the pool, closing and skipping those that are known to be read-only (see `READ_ONLY`).
 
         At most ``pool_size`` connections are discarded. That number counts all of the pool's connections, including
-        those still being opened, so the next one is new. If that one is read-only too, the server itself still is, and
-        the connection is returned anyway, so that the request does not loop indefinitely.
+        those still being opened, so the connection taken after that many is a new one. If the new connection is
+        read-only too, the server is still read-only. That connection is then returned anyway, so that the request does
+        not loop indefinitely.
         """
         connection = self._take_probed()
         for _ in range(self._pool.get_stats()["pool_size"] if connection in READ_ONLY else 0):
@@ -290,7 +291,11 @@ def may_prepare(connection: Connection | AsyncConnection) -> bool:
 
 def probe(connection: Connection) -> bool:
     """Query a connection before its first use, and return whether it has a dedicated server process, which makes
-    prepared statements safe. Also adds it to `READ_ONLY` if the server is read-only. Returns false if the query fails.
+    prepared statements safe.
+
+    Behind a pooler such as PgBouncer it has none, so a statement prepared in one transaction may be missing in the next
+    (see `note_probe`). Also returns false if the query fails. Adds the connection to `READ_ONLY` if the server is
+    read-only.
     """
     try:
         [found] = send(connection, PROBE)
@@ -318,8 +323,8 @@ class BorrowedConnection:
         self._connection: Connection | None = None
         self._autocommit = False
         # Not None while the session's role must still be reset, because the user's block may have changed it. The value
-        # is the session user at the start of the block. Comparing it at commit detects SET SESSION AUTHORIZATION, which
-        # `ROLE_AT_COMMIT` does not undo.
+        # is the session user at the start of the block. A different session user after the commit shows that the block
+        # ran SET SESSION AUTHORIZATION, which `ROLE_AT_COMMIT` does not undo.
         self._user: bytes | None = None
 
     def get(self) -> Connection:
@@ -375,8 +380,9 @@ class BorrowedConnection:
                     connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     connection.rollback()
-                # The role was not fully reset at commit, or the block was rolled back. A rollback is not enough: if the
-                # user's SQL ran SET ROLE and then its own COMMIT, the session still has that role.
+                # Reset the role if `ROLE_AT_COMMIT` could not undo all of the block's changes, or never ran because the
+                # block was rolled back. A rollback is not enough: if the user's SQL ran SET ROLE and then its own
+                # COMMIT, the session still has that role.
                 if self._user is not None:
                     connection.autocommit = True
                     send(connection, RESET_ROLE)

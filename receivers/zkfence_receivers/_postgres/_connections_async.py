@@ -235,8 +235,8 @@ class BorrowedConnection:
         self._connection: AsyncConnection | None = None
         self._autocommit = False
         # Not None while the session's role must still be reset, because the user's block may have changed it. The value
-        # is the session user at the start of the block. Comparing it at commit detects SET SESSION AUTHORIZATION, which
-        # `ROLE_AT_COMMIT` does not undo.
+        # is the session user at the start of the block. A different session user after the commit shows that the block
+        # ran SET SESSION AUTHORIZATION, which `ROLE_AT_COMMIT` does not undo.
         self._user: bytes | None = None
 
     async def get(self) -> AsyncConnection:
@@ -288,8 +288,9 @@ class BorrowedConnection:
                     await connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     await connection.rollback()
-                # The role was not fully reset at commit, or the block was rolled back. A rollback is not enough: if the
-                # user's SQL ran SET ROLE and then its own COMMIT, the session still has that role.
+                # Reset the role if `ROLE_AT_COMMIT` could not undo all of the block's changes, or never ran because the
+                # block was rolled back. A rollback is not enough: if the user's SQL ran SET ROLE and then its own
+                # COMMIT, the session still has that role.
                 if self._user is not None:
                     await connection.set_autocommit(True)
                     await send(connection, RESET_ROLE)

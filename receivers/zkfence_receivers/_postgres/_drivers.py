@@ -74,8 +74,8 @@ def reject_after_end(connection: Any) -> None:
 
     psycopg2 and asyncpg would not begin a new transaction, so later statements would run unfenced, in autocommit mode.
     On psycopg 3, the server rejects such writes with ``ReadOnlySqlTransaction`` (see `begin_mode`). The error raised
-    here has that exception as its cause, so that `explain_error` treats both cases alike, and normally raises
-    `TransactionEnded` instead.
+    here has that exception as its cause, so that `explain_error` handles it in the same way for all three drivers.
+    `explain_error` normally replaces it with `TransactionEnded`.
     """
     if status_of(connection) is TransactionStatus.IDLE:
         message = "this statement was not sent, because the transaction() block has ended its transaction"

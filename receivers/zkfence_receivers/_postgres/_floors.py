@@ -13,8 +13,8 @@ from ..words import Token
 
 _STALE: Final = REJECTIONS["stale-token"]
 
-# pg_xact_status() needs a 64-bit transaction id, but a row's xmax has only the low 32 bits. `TRIGGERS_FIRE` rebuilds
-# the full id by adding the signed 32-bit difference to this recent 64-bit id.
+# A recent 64-bit transaction id. pg_xact_status() needs a 64-bit id, but a row's xmax has only the low 32 bits.
+# `TRIGGERS_FIRE` rebuilds the full id as recent + (xmax - recent), with the difference cut to a signed 32-bit integer.
 _RECENT_XID: Final = "pg_snapshot_xmax(pg_current_snapshot())::text::bigint"
 # An SQL condition that is true if both triggers on the marks table exist and are enabled. No mark may be created
 # without them: floors would not be enforced, and their absence suggests that the table was rebuilt, which may have lost

@@ -95,8 +95,9 @@ class OutboxBackend:
 def _translated(resource: str) -> Generator[None, None, None]:
     """Raise a driver's error as a `ReceiverError`, with the driver's error as its direct cause.
 
-    For `ConnectionLost`, the cause is therefore the error that it wraps. After a lost connection, `explain_error`
-    checks whether a newer holder has claimed the resource only if it finds a driver's error in ``__cause__``.
+    For a lost connection, the cause is the driver's error that `ConnectionLost` wraps, not `ConnectionLost` itself.
+    `explain_error` must find a driver's error in ``__cause__``, or it skips its check of whether a newer holder has
+    claimed the resource.
     """
     try:
         yield

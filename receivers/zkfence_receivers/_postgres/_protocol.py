@@ -20,9 +20,9 @@ from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, Pos
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less than 2**30
-# Selects a row if the schema supports floors, which those created by older versions do not. It looks for the function
-# check_floor, which is created together with the floors table and survives if that table is dropped. Reading a dropped
-# table then fails, instead of being treated as "no floors", which would accept stale tokens.
+# Selects a row if the schema supports floors; schemas created by older versions do not. The query looks for the
+# function check_floor instead of the floors table. Both are created together, but the function survives if the table is
+# dropped. `floors` then fails on the missing table, instead of reporting "no floors", which would accept stale tokens.
 _HAS_FLOORS: Final = """
     SELECT FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname = 'check_floor'"""

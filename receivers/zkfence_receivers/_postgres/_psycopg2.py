@@ -27,9 +27,9 @@ class Psycopg2:
     def send(self, step: Send) -> list[Result]:
         with converted_errors(self._connection):
             if status_of(self._connection) is TransactionStatus.IDLE:
-                # The server has no open transaction, but psycopg2 may assume that it has: it tracks that state itself,
-                # and misses a COMMIT that was executed as SQL. It would then send no BEGIN, and the statements below
-                # would run in autocommit mode. rollback() resets its state.
+                # The server has no open transaction, but psycopg2 may assume that one is open: psycopg2 tracks that
+                # state itself, and misses a COMMIT that was executed as SQL. It would then send no BEGIN, and the
+                # statements below would run in autocommit mode. rollback() resets psycopg2's state.
                 self._connection.rollback()
             return [self._execute(statement) for statement in step.statements]
 

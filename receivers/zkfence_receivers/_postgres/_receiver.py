@@ -46,12 +46,12 @@ class PostgresReceiver(Receiver):
 
     With a connection string, the receiver opens up to ``max_connections`` connections and reuses them. Further requests
     wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. If you do not set ``max_connections``, the limit is
-    10. It then rises temporarily, up to 40, while requests wait and no open ``transaction()`` block is running a
-    statement, because the waiting requests may occupy the threads that those blocks need to finish.
+    10. This default limit rises temporarily, up to 40, while requests wait and no open ``transaction()`` block is
+    running a statement, because the waiting requests may occupy the threads that those blocks need to finish.
 
-    The receiver replaces these connections after five minutes, or once it finds them read-only, so that it follows a
-    switchover to another server. It undoes a block's ``SET ROLE`` when the block ends. A forked child opens its own
-    connections.
+    To follow a switchover to another server, the receiver replaces each connection that it opened once the connection
+    is five minutes old or turns out to be read-only. On the connections that it opened, it also undoes a block's
+    ``SET ROLE`` when the block ends. A forked child opens its own connections.
 
     If you pass a pool or a connection, create it after any fork and close it yourself. Its settings (autocommit, row
     factory, isolation level) are preserved. A single connection serves one request at a time, even if several receivers
@@ -72,8 +72,9 @@ class PostgresReceiver(Receiver):
 
     With ``durability="verify"``, each claim or change checks that ``fsync`` and ``full_page_writes`` are on and that
     the server is not a standby, and raises `UnsafeStore` otherwise. If the server does not report these settings, the
-    receiver continues with an `UnverifiedStore` warning; see `durability`. ``durability="asserted"`` skips the checks.
-    The receiver overrides ``synchronous_commit = off`` for its transactions.
+    receiver continues with an `UnverifiedStore` warning; the `durability` property shows the result.
+    ``durability="asserted"`` skips the checks. In both modes, the receiver overrides ``synchronous_commit = off`` for
+    its transactions.
 
     Marks are only as durable as the server: a failover to an asynchronous standby can lose them. Writes that bypass the
     receiver are not fenced, unless you `protect` the table.
@@ -335,9 +336,9 @@ class PostgresHandle(Handle):
         (``conn.transaction()``) are supported.
 
         Do not commit or roll back yourself, because that unlocks the mark. If you do, later writes in the block are
-        rejected, and the block raises `TransactionEnded`. If an exception leaves the block after your own commit, it
-        must not look like a rollback: a zkfence or driver error is replaced by `TransactionEnded`, and any other
-        exception gets a note (``add_note``) that reports the commit.
+        rejected, and the block raises `TransactionEnded`. If an exception leaves the block after your own commit, the
+        caller could wrongly assume that everything was rolled back. A zkfence or driver error is therefore replaced by
+        `TransactionEnded`, and any other exception gets a note (``add_note``) that reports the commit.
 
         After the block, statements on ``conn`` raise `ReceiverError`, and its ``commit()`` and ``rollback()`` do
         nothing. This does not apply if you created the receiver with a single connection, which stays usable.

@@ -33,7 +33,8 @@ from ._transaction import PostgresBlock, cancel_statement, close_block, explain_
 T = TypeVar("T")
 S = TypeVar("S", bound=AsyncSqlAlchemySession)
 
-# Seconds that `PostgresReceiver._abandon` may spend on cancelling a statement. This delays the task's cancellation.
+# Seconds that `PostgresReceiver._abandon` may spend on cancelling a statement. The cancelled task's CancelledError
+# propagates only afterwards, so keep this short.
 _CANCEL_TIMEOUT: Final = 5.0
 
 
@@ -198,12 +199,13 @@ class PostgresReceiver(Receiver):
                 await runner.finish()
 
     async def _abandon(self, runner: JoinedConnection | BorrowedConnection, block: PostgresBlock) -> None:
-        """Cancel a block's running statement from another connection, after its task was cancelled and its own
-        connection became unusable.
+        """Use another connection to cancel a block's running statement. Called when the block's task was cancelled and
+        the block's connection became unusable.
 
         When a task is cancelled, the driver normally asks the server to cancel the statement. But in a cancelled anyio
         scope, every later ``await`` is cancelled too, including that request, so the driver just closes the connection.
-        The server would notice that only once the statement has finished, and keep the marks locked until then.
+        The server would not notice the closed connection until the statement has finished, and would keep the marks
+        locked until then.
         """
         # Release the block's connection first. Cancelling needs another connection, which a full pool can provide only
         # after this one is returned.

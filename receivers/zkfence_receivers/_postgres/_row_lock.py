@@ -32,10 +32,10 @@ _USES_TRIGGERS: Final = """SELECT nullif(size > 0 AND current_setting('transacti
     OR EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc(quote_ident({name}) || '.protected')), false),
     nullif(size, 0) FROM pg_relation_size(to_regclass({floors_literal})) AS size"""
 # Selects a row if a new mark may be inserted: the triggers that enforce floors are enabled, or the schema predates
-# floors and so has neither the floors table nor the function check_floor. to_regclass() and to_regproc() ignore the
-# transaction's snapshot, so their results are also looked up in pg_class and pg_proc, which obey it, as pg_trigger
-# does. Otherwise, after a concurrent migration, the query could see the new table but not its triggers, and reject a
-# valid claim.
+# floors and so has neither the floors table nor the function check_floor. The triggers are read from pg_trigger, which
+# obeys the transaction's snapshot, whereas to_regclass() and to_regproc() ignore the snapshot. After a concurrent
+# migration, the query could thus see the new table but not its triggers, and reject a valid claim. To prevent that, the
+# results of both functions are also looked up in pg_class and pg_proc, which obey the snapshot too.
 _MAY_CREATE_MARK: Final = f"""SELECT WHERE {TRIGGERS_FIRE}
     OR NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass({{floors_literal}}))
     AND NOT EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc(quote_ident({{name}}) || '.check_floor'))"""  # noqa: S608
@@ -71,14 +71,14 @@ def lock(
     ORM's transaction has already run statements, so that it must not be rolled back and begun again. A serialization
     failure restarts a restartable transaction. A lost connection is replaced once, unless it is an ORM's.
 
-    Raises `StoreBusy` after waiting ``lock_timeout`` in total. ``claims`` are the requests, if they claim their
-    resources. Before a claim gives up, it raises its rejection if it is stale (see `_check_claims`), and otherwise
-    terminates any stalled session that has locked the row. If there was one, a restartable transaction then waits once
-    more; any other still raises `StoreBusy`.
+    Raises `StoreBusy` after waiting ``lock_timeout`` for all rows together. ``claims`` lists the caller's requests if
+    they claim their resources, and is empty otherwise. Before a claim gives up, it raises its rejection if it is stale
+    (see `_check_claims`), and otherwise terminates any stalled session that has locked the row. If there was such a
+    session, a restartable transaction then waits once more; a non-restartable one still raises `StoreBusy`.
 
-    A session whose COPY is making progress does not count as stalled. To detect that, the byte counts of all COPY
-    commands are read twice, ``idle_timeout`` apart. A restartable transaction interrupts its wait ``idle_timeout``
-    before the end for the first reading.
+    A session whose COPY is making progress does not count as stalled. To detect progress, the byte counts of all COPY
+    commands are read twice, ``idle_timeout`` apart. To take the first reading, a restartable transaction interrupts its
+    wait when ``idle_timeout`` remains of ``lock_timeout``.
 
     ``lookup`` means that the caller wants to learn whether an earlier transaction has committed. The transaction then
     begins as READ WRITE, so that it can lock rows even if an operator has made the database read-only with
@@ -135,7 +135,10 @@ def lock(
 
 
 def _check_claims(tables: Tables, claims: Sequence[Request]) -> Steps[None]:
-    """Raise if a waiting claim is already known to be stale, so that it cannot terminate a newer holder's session.
+    """Raise if a claim that timed out waiting for a mark's row is already known to be stale.
+
+    The caller may next terminate a stalled database session that has locked the row (`_terminate_stalled`). A stale
+    claim must not do that, because the session may belong to a newer holder.
 
     A claim is stale if the committed mark or floor rejects its token. A claim by a ``transaction()`` block is also
     stale if its grant is known to be lost or released. Marks and floors are read without locking, so this does not wait

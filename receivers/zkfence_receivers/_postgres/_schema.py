@@ -20,8 +20,9 @@ from ._steps import Row, Statement
 MARK_FORMAT: Final = 1
 _NAMES: Final = ("marks", "data", "resets", "outbox", "floors", "write_next")
 
-# Selects the current name of each schema that was migrated under the receiver's schema name, and then renamed. ALTER
-# SCHEMA ... RENAME does not rewrite function bodies, so its write_next still refers to the marks table by the old name.
+# Selects the current name of each schema that was migrated under the receiver's schema name, and then renamed. Such a
+# schema is recognized by its function write_next, which still refers to the marks table by the old schema name, because
+# ALTER SCHEMA ... RENAME does not rewrite function bodies.
 RENAMED: Final = """SELECT nspname FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
         WHERE nspname <> {name} AND proname = 'write_next' AND strpos(prosrc, 'UPDATE ' || {marks_literal}) > 0"""
 # Selects one error message for each condition that can lose marks, or shows that some may be lost: an unlogged table, a
@@ -322,8 +323,8 @@ def _open_template(rows: int, claimed: bool) -> str:
     lower mark then shows that the store has lost that claim, so the upsert neither creates a mark nor increases its
     token.
 
-    A request that is skipped returns no row. `open_block` then falls back to locking and checking each mark, which
-    raises the appropriate error, such as `Unfenced`.
+    The upsert returns no row for a request whose mark it did not write. `_transaction.open_block` then falls back to
+    locking and checking each mark, which raises the appropriate error, such as `Unfenced`.
     """
     has_mark, has_data = _HAS_ROW.format(table="{marks}"), _HAS_ROW.format(table="{data}")
     return (

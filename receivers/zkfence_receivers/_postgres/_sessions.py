@@ -1,7 +1,8 @@
 """Makes the reuse of connections safe.
 
-A ``transaction()`` block must not be able to use its connection after it has ended, or pass its role on to the next
-block. A connection must not stay in use if it leads to a read-only server.
+Once a ``transaction()`` block has ended, its code must not be able to use the connection, which may already serve
+another block. A database role that the block chose with SET ROLE must not carry over to the next block. A connection to
+a read-only server is discarded, because it would stay on that server after a switchover to a new primary.
 """
 
 from __future__ import annotations
@@ -39,9 +40,10 @@ _IS_READ_ONLY: Final = b"pg_is_in_recovery() OR current_setting('default_transac
 PROBE: Final = Send((Statement(ON_PRIMARY + b"SELECT pg_backend_pid(), " + _IS_READ_ONLY),))
 # Columns that are appended to the last SELECT before COMMIT, to undo a block's SET ROLE without another round trip. The
 # first resets the session's role, and then sets the block's role again for this transaction only, so that deferred
-# triggers still run with it. The second only reads session_replication_role, because resetting that requires a
-# privilege, and an error here would abort the transaction. If it is "replica", `RESET_ROLE` runs after the block, and
-# the connection is closed if that fails.
+# triggers still run with that role. The second reads session_replication_role, which must not stay "replica", because
+# that disables triggers (see `check_replica`). The column does not reset the setting: that requires a privilege, and an
+# error here would abort the transaction. If the value is "replica", `RESET_ROLE` runs after the block, and the
+# connection is closed if that fails.
 ROLE_AT_COMMIT: Final = b"""set_config('role', current_setting('role') || left(set_config('role', NULL, false), 0),
     true), current_setting('session_replication_role')"""
 _RESET: Final = b"""RESET SESSION AUTHORIZATION; RESET ROLE; SELECT set_config(name, NULL, false) FROM pg_settings
@@ -60,7 +62,8 @@ _holding: Final[ContextVar[object]] = ContextVar("zkfence_single_connection", de
 class Turn(Generic[L]):
     """The lock of a single connection that the user passed to one or more receivers, which must use it one at a time.
 
-    ``holder`` is the id of the thread, or the task, that is using the connection. ``_id`` identifies that one use.
+    ``holder`` is the thread id or asyncio task that is using the connection. ``_id`` is a new object each time the lock
+    is acquired, so that `timeout_for` can tell the current use of the connection from earlier ones.
     """
 
     lock: L
@@ -69,7 +72,7 @@ class Turn(Generic[L]):
 
     def begin(self, me: object) -> None:
         self.holder, self._id = me, object()
-        # Tasks that the holder starts inherit this context variable, which lets `timeout_for` recognize them.
+        # Tasks that ``me`` starts inherit this context variable, which lets `timeout_for` recognize them.
         _holding.set(self._id)
 
     def timeout_for(self, me: object, settings: PostgresSettings) -> float:
@@ -131,9 +134,9 @@ def block_mode(lent: Connection | AsyncConnection, connection: object) -> Genera
     On psycopg 3, any new transaction inside the block begins as READ ONLY, so that the server rejects unfenced writes
     after the user's own COMMIT or ROLLBACK.
 
-    If ``lent`` is an alias of ``connection`` (see `alias_of`), its attributes are copied back afterwards, and the alias
-    and its cursors are disabled. This keeps a task that outlives the block from running statements in the transaction
-    of the next block that reuses the connection.
+    If ``lent`` is an alias of ``connection`` (see `alias_of`), the alias's attributes are copied back to ``connection``
+    afterwards, and the alias and its cursors are disabled. Disabling them keeps a task that outlives the block from
+    running statements in the transaction of the next block that reuses the connection.
     """
     try:
         with begin_mode(lent, "READ ONLY") if hasattr(lent, "pgconn") else contextlib.nullcontext():
@@ -164,6 +167,7 @@ def _ended(kind: type) -> type:
         """
 
     ignore = ignore_async if issubclass(kind, psycopg.AsyncConnection) else lambda self: None
-    # If the session has been closed since, _check_connection_ok would raise OperationalError before any I/O.
+    # Also override _check_connection_ok, which psycopg calls before `wait`. If the underlying connection was closed
+    # after the block, that method would raise OperationalError instead of the error from `used_after_block`.
     methods = {"wait": reject, "_check_connection_ok": reject, "commit": ignore, "rollback": ignore}
     return type(f"Ended{kind.__name__}", (kind,), {"closed": True, "__slots__": (), **methods})
