@@ -43,8 +43,9 @@ def create_with_first_contender(
     server never removes a container that has not had a child, so the lock would remain if its client died between two
     separate requests.
 
-    If the response is lost, this searches for the node, and raises `ConnectionLost` only if it does not exist. Raises
-    the transaction's error if it failed, or `NoNode` if it succeeded but the new node has already been deleted.
+    If the response is lost, this searches for the attempt's node, and raises `ConnectionLost` only if that node does
+    not exist. Raises the transaction's error if it failed, or `NoNode` if it succeeded but the new node has already
+    been deleted.
     """
     attempt.creating(epoch)
     connection = session.connection

@@ -1,7 +1,8 @@
 """Computing the lowest epoch that a current or future grant can have, among the locks with a given name prefix.
 
-`retire_marks` saves that epoch's first token in a store as its *floor*. The store rejects all lower tokens on resources
-without a mark, so marks below the floor can be deleted. The proof is in docs/internals/protocol.md, "Retiring marks".
+`retire_marks` saves that epoch's first token in a store, where it is called the *floor*. The store rejects all lower
+tokens on resources without a mark, so marks below the floor can be deleted. The proof is in docs/internals/protocol.md,
+"Retiring marks".
 """
 
 from __future__ import annotations
@@ -53,9 +54,9 @@ class Floor(NamedTuple):
         "Closing an id").
 
         A namespace has former ids if `zkfence namespace adopt` has changed its id. All tokens of a former id have
-        epochs up to ``identity.cutoff``, so its floor is capped at the next epoch. A floor can never be lowered, and
-        the cap leaves room for new tokens in case the adoption was a mistake and that id is restored. With ``close``,
-        every floor is instead the highest possible token, which rejects the ids permanently.
+        epochs up to ``identity.cutoff``, so that id's floor is capped at epoch ``identity.cutoff + 1``. A floor can
+        never be lowered, and the cap leaves room for new tokens in case the adoption was a mistake and the former id is
+        restored. With ``close``, every floor is instead the highest possible token, which rejects the ids permanently.
         """
         current = self.identity.id
         epochs = {each: min(self.epoch, self.identity.cutoff + 1) for each in self.identity.former if each != current}
@@ -67,8 +68,9 @@ class Floor(NamedTuple):
         """The namespace ids whose marks may be deleted.
 
         After ZooKeeper was rebuilt and the lost ensemble's id was adopted, old workers may still send stamps with that
-        id and any epoch up to ``identity.cutoff``. A resource whose mark has a former id rejects them, because the ids
-        differ. Without the mark, only the floor can reject them, so the marks of former ids must stay until the floor
+        id and any epoch up to ``identity.cutoff``. The id that the rebuilt namespace had before the adoption is now a
+        former id. A resource whose mark has that former id rejects the old workers' stamps, because the ids differ.
+        Without the mark, only the floor can reject those stamps, so the marks of former ids must stay until the floor
         is above the cutoff.
         """
         return self.by_id().keys() if self.epoch > self.identity.cutoff else (self.identity.id,)

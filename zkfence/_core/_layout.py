@@ -198,8 +198,8 @@ class Identity:
     """The data of the namespace node. ``id`` is included in stamps; the other fields are set only by a repair.
 
     ``cutoff`` is the highest epoch that locks must no longer use: the repair deletes each lock in that epoch or a lower
-    one, so that it is recreated in a higher epoch (see `_repair`). It is stored so that an interrupted repair can
-    resume. ``former`` lists the ids that the namespace had before `zkfence namespace adopt` replaced them.
+    one, so that the lock is recreated in a higher epoch (see `_repair`). The cutoff is stored so that an interrupted
+    repair can resume. ``former`` lists the ids that the namespace had before `zkfence namespace adopt` replaced them.
     """
 
     id: str

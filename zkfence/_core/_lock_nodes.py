@@ -1,4 +1,4 @@
-"""Listing the contenders and the last use of many locks in batches."""
+"""Reading many locks in batches, to find each lock's contenders and its last use."""
 
 from __future__ import annotations
 
@@ -52,12 +52,12 @@ class LockNodes(NamedTuple):
 
 
 def list_locks(paths: Sequence[str]) -> Steps[list[Any]]:
-    """Return a `Listing` of each lock's children, or the error of that read. Adds a counter path that the server omits.
+    """Return a `Listing` of each lock's children, or the error of that read.
 
     ZooKeeper versions that include the change ZOOKEEPER-4846 have a bug: if a lock is deleted and recreated while a
-    server writes a snapshot, that server can list no children for the lock after a restart. These *hidden* children can
-    still be read by path. So if a listing has no counter path, this reads the epoch from the lock's data, and adds that
-    epoch's counter path if it exists.
+    server writes a snapshot, that server may, after a restart, return an empty listing although the lock has children.
+    These *hidden* children can still be read by path. So if a listing has no counter path, this reads the epoch from
+    the lock's data, and adds that epoch's counter path to the listing if the path exists.
     """
     listings = yield from read_many([Children(path) for path in paths])
     empty = [index for index, each in enumerate(listings) if isinstance(each, Listing) and not epochs_in(each.names)]
@@ -78,8 +78,8 @@ def list_locks(paths: Sequence[str]) -> Steps[list[Any]]:
 def is_orphaned(czxid: int, lock: object) -> bool:
     """Return whether a lock's node was deleted or recreated after the creation of a node below it.
 
-    ``czxid`` is the creation id of that counter path or contender, and ``lock`` is the result of a later `Get` of the
-    lock's node.
+    ``czxid`` is the creation id of the node below the lock (a counter path or a contender), and ``lock`` is the result
+    of a later `Get` of the lock's node.
 
     ZooKeeper normally cannot delete a node that has children, but a restarted server can lose track of a lock's
     children (see `list_locks`). If that server is the leader and the lock is temporary, it deletes the lock's node as

@@ -34,9 +34,9 @@ from ._operations import (
 def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], str]) -> Steps[Namespace]:
     """Return the cached namespace, or read and watch it. Create it if it does not exist.
 
-    ``fresh_id`` generates the id of a new namespace, and must never return the same id twice. An earlier creation may
-    have succeeded, and that namespace may have issued tokens before it was deleted. Recreating it with the same id
-    would issue the same tokens again, and receivers could not distinguish them from the old ones.
+    ``fresh_id`` generates the id of a new namespace, and must never return the same id twice. An earlier attempt to
+    create the namespace may have succeeded, and that namespace may have issued tokens and then been deleted. Recreating
+    it with the same id would issue the same tokens again, and receivers could not distinguish them from the old ones.
     """
     tries = 0
     while (known := session.cache.namespace(layout.namespace)) is None:
@@ -59,8 +59,9 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
     ``identity`` is the data of the namespace node, and ``issued`` is the initial value of ``/epoch``. Raises
     `NamespaceDamaged` if ``/epoch`` is missing from a namespace that was already initialized.
     """
-    # Read the namespace node both first and last. If another client deletes the namespace between these reads,
-    # ``/epoch`` is missing too, and the last read prevents that from being reported as damage.
+    # Read the namespace node both first and last. If another client deletes the namespace after the first read, the
+    # namespace appears to exist without ``/epoch``. The last read reveals the deletion, so that it is not reported as
+    # damage.
     found, locks, epoch, found_again = yield from read(
         Get(layout.namespace), Get(layout.locks), Get(layout.epoch), Get(layout.namespace)
     )
@@ -89,10 +90,11 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
         # The node has neither data nor zkfence's children, as when an administrator has created it in advance.
         # Initialize it in place.
         head = SetData(layout.namespace, identity, node.stat.version)
-    # `issued` is nonzero only if `zkfence namespace adopt` is rebuilding a lost namespace. An old worker's increment of
-    # /epoch for the lost namespace may still arrive, and would overwrite `issued` with a lower value. It checks only
-    # the versions of /epoch and of the namespace node, which could match because both restart at 0. Write the namespace
-    # node a second time, so that its version differs from the one that the lost namespace was created with.
+    # `issued` is nonzero only if `zkfence namespace adopt` is rebuilding a lost namespace. A transaction that a worker
+    # prepared for the lost namespace may still arrive. It sets /epoch to the value that the worker last read plus 1,
+    # which can be below `issued`. That transaction checks only the versions of /epoch and of the namespace node, and
+    # these could match, because versions restart at 0 in recreated nodes. Write the namespace node a second time, so
+    # that its version differs from the one that the lost namespace was created with.
     heads = (head, SetData(layout.namespace, identity)) if issued else (head,)
     try:
         yield from send_one(Multi((*heads, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))

@@ -74,8 +74,9 @@ class Get(NamedTuple):
     path: str
     watch: bool = False
     seal: Seal | None = None
-    # Requires ``watch``. If the node is deleted, `WaitChanged` also returns a `Deleted` that carries this seal. The
-    # waiter uses it to verify that the event concerns the current namespace, not an earlier one with the same paths.
+    # Requires ``watch``. If the node is deleted, `WaitChanged` also returns a `Deleted` that carries ``deletion_seal``.
+    # While that seal (a watch on the namespace node) has not fired, the waiter knows that the event concerns the
+    # current namespace, not an earlier one with the same paths.
     deletion_seal: Seal | None = None
 
 
@@ -257,16 +258,17 @@ def send(*operations: Operation, leaving: PastHolder | None = None) -> Steps[Rep
 
 
 def pace(tries: int) -> Steps[None]:
-    """Back off before attempt number ``tries`` of a loop.
+    """Back off before attempt number ``tries`` of a retry loop, counting from 1.
 
-    The second attempt starts immediately, because losing one race against another client is routine.
+    Backoff begins with the third attempt. The second starts immediately, because losing one race against another client
+    is routine.
     """
     if tries > 2:
         yield Backoff(tries - 1)
 
 
 def version_after(version: int, changes: int) -> int:
-    """Return a node's version after that many changes. Versions wrap around like a Java int."""
+    """Return a node's ``version`` after ``changes`` more writes. Versions wrap around like a Java int."""
     return (version + changes + 2**31) % 2**32 - 2**31
 
 

@@ -90,8 +90,8 @@ def ensure_deleted(
 ) -> Steps[None]:
     """Delete the node at ``path`` if its creation id is ``czxid``, retrying until the deletion is confirmed.
 
-    ``write`` is applied in the same transaction. It is skipped if the node was already deleted, or if ZooKeeper rejects
-    the transaction because of an ACL or a quota. Raises `SessionLost` if the session expires.
+    ``write`` is applied in the same transaction as the deletion. The write is skipped if the node was already deleted,
+    or if ZooKeeper rejects the transaction because of an ACL or a quota. Raises `SessionLost` if the session expires.
 
     A recreated namespace may have another client's node at the same path, so the creation id is read first, unless the
     caller passes ``is_own`` because it has ruled that out (see `Attempt.owns_path`). ZooKeeper cannot make a deletion

@@ -7,8 +7,9 @@ that has cached such a counter path gets `NoNode` on its next acquisition, and r
 cutoff.
 
 Mutual exclusion: ZooKeeper does not delete a node that has children, so a lock can be deleted only together with all
-its contenders. If it has any, the repair queues for the lock like any other client. Once the repair holds the lock, all
-other contenders are waiters, so it can delete them and its own node without revoking another client's grant.
+its contenders. If the lock has contenders, the repair queues for the lock like any other client. Once the repair holds
+the lock, all other contenders are waiters, so it can delete them and its own node without revoking another client's
+grant.
 
 Crash safety: the cutoff is written before the first lock is deleted, each deletion is atomic, and the repair's
 contenders are ephemeral. The next run reads the cutoff and raises the remaining locks.
@@ -16,8 +17,8 @@ contenders are ephemeral. The next run reads the cutoff and raises the remaining
 Starvation: workers increment ``/epoch`` as they create locks, so a repair over a slow connection may always find that
 the version it has read is outdated when its compare-and-set arrives. After losing once, it therefore sends a batch of
 transactions, each of which expects a different future version. It can compute the value that ``/epoch`` will have at
-each version, because both increase by one per write as long as the namespace node is unchanged. Each transaction checks
-the version of the namespace node and changes that node, so at most one succeeds.
+each version, because value and version both increase by one per write as long as the namespace node is unchanged. Each
+transaction checks the version of the namespace node and changes that node, so at most one succeeds.
 
 Changing the id: `zkfence namespace adopt` writes a new namespace id in the same transaction as the cutoff. A client
 verifies the id after it has created its contender node, so a contender in a counter path that was created after that
@@ -112,9 +113,10 @@ def plan_raise(
     ``namespace_id`` is the new id, or ``None`` to keep the current one. Raises `RepairRefused` if there is neither a
     namespace nor a new id, or if ``epoch`` is the last possible one. Raises `EpochExhausted` if no epoch is left.
 
-    A new cutoff is also at least the last issued epoch, so that every existing lock is raised: ``epoch`` comes from one
-    resource's mark, but a restore, a rebuild or a new id affects all locks. If the id stays the same and the stored
-    cutoff already covers ``epoch``, that cutoff is reused, so a repeated repair only finishes the earlier one.
+    A new cutoff is the higher of ``epoch`` and the last issued epoch, so that every existing lock is raised: ``epoch``
+    comes from one resource's mark, but a restore, a rebuild or a new id affects all locks. If the id stays the same and
+    the stored cutoff is already at least ``epoch``, that cutoff is reused, so a repeated repair only finishes the
+    earlier one.
     """
     if before is None:
         if namespace_id is None:
@@ -216,7 +218,8 @@ def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
 
 
 class RaiseStatus(Enum):
-    # Nothing to do: the lock's epoch is above the cutoff, the lock does not exist, or it is a semaphore's queue.
+    # Nothing to do: the lock's epoch is above the cutoff, the lock does not exist, or it is a semaphore's queue, whose
+    # epoch appears in no token (see `raise_lock`).
     ABOVE = auto()
     RAISED = auto()  # the lock was deleted, and will be recreated above the cutoff
     DUE = auto()  # dry run only: the lock could be deleted now
@@ -233,10 +236,10 @@ class RaiseResult(NamedTuple):
 def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
     """Run the repair's acquisition of a busy lock, but stop and return ``None`` before it creates a persistent node.
 
-    An acquisition creates persistent nodes if the lock was deleted or has run out of sequence numbers. They should
-    inherit the namespace's ACL, but ZooKeeper hides its password hashes from an operator without ADMIN permission, and
-    an incomplete copy could deny the workers access to the lock. The repair does not need to create these nodes: the
-    next worker that acquires the lock does so, in an epoch above the cutoff.
+    An acquisition creates persistent nodes if the lock was deleted or has run out of sequence numbers. These nodes
+    should get a copy of the namespace's ACL, but ZooKeeper hides the password hashes in an ACL from an operator without
+    ADMIN permission, and a copy without the hashes could deny the workers access to the lock. The repair does not need
+    to create these nodes: the next worker that acquires the lock does so, in an epoch above the cutoff.
     """
     reply: Any = None
     try:
@@ -269,7 +272,8 @@ def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: b
         if (epoch := load_lock_epoch(lock, unwrap(found).data)) > cutoff:
             return RaiseResult(RaiseStatus.ABOVE)
         counters = []
-        # Always include the current epoch's counter path, which a restarted server may not list; see `list_locks`.
+        # Always include the current epoch's counter path, which a restarted server may not list; see
+        # `_lock_nodes.list_locks`.
         for name in sorted({*unwrap(children).names, str(epoch)}):
             if not (name.isascii() and name.isdecimal()):
                 return RaiseResult(RaiseStatus.BUSY, f"{lock}/{name}")
@@ -287,7 +291,7 @@ def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: b
         if obstacle is not None:
             return RaiseResult(RaiseStatus.BUSY, obstacle)
         if own is not None and own.path not in inside:
-            return RaiseResult(RaiseStatus.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
+            return RaiseResult(RaiseStatus.BUSY, own.path)  # the repair lost the lock: its own node was deleted
         if dry_run:
             return RaiseResult(RaiseStatus.DUE)
         to_delete = [*inside, *existing, lock]

@@ -1,8 +1,8 @@
 """Opening locks in a *shared epoch*: one epoch that a session uses for many locks.
 
 To *open* a lock is to create its counter path in a new epoch. That normally takes a compare-and-set of ``/epoch``,
-which a distant client can keep losing to others. But the epoch need not be unique: it only has to be above every epoch
-that the same lock name has had. The proof is in docs/internals/protocol.md, "Shared epochs".
+which a client with high latency can keep losing to other clients. But the epoch need not be unique: it only has to be
+above every epoch that the same lock name has had. The proof is in docs/internals/protocol.md, "Shared epochs".
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
 
 
 def share_epoch(layout: Layout, lock: str, namespace: Namespace, lock_node: Node | None = None) -> Steps[None]:
-    """Try once to obtain a shared epoch, after the caller has lost the compare-and-set of ``/epoch`` to open ``lock``.
+    """Try once to obtain a shared epoch, after the caller lost the compare-and-set of ``/epoch`` for ``lock``.
 
     On success, the epoch is stored in ``namespace.shared``. ``lock_node`` is the lock's node as the caller read it
     before the compare-and-set, or ``None`` if it did not exist. If another client has opened the lock since then, the
@@ -87,8 +87,9 @@ def open_shared(
     lock again.
 
     ``lock_node`` is the lock's node as the caller has read it, or ``None`` to create the lock. Pass an existing node
-    only if it had no children, and a read by path also found its counter path missing: a server can omit children from
-    the count (see `_lock_nodes.list_locks`).
+    only if the lock has no counter path, because the result states that older epochs have no contenders. A child count
+    of 0 in the node's stat does not prove that: a read by path must also have found the counter path missing, because a
+    server can omit children from that count (see `_lock_nodes.list_locks`).
     """
     epoch = yield from _reserve(attempt, session, namespace, lock_node)
     if epoch is None:
@@ -109,9 +110,10 @@ def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_
     """Prepare the lock's node for `open_shared`, and return the shared epoch to use, or ``None`` on failure.
 
     This creates the *marker*, an ephemeral child of the lock's node whose name is unique to the attempt. The
-    transaction that opens the lock deletes the marker, and therefore fails if the lock was deleted and recreated in
-    between, which could make the shared epoch too low. If the lock's node does not exist, it is created with the marker
-    as a *placeholder*: a lock that has no counter path yet.
+    transaction that opens the lock deletes the marker, and therefore fails if the lock was deleted and recreated after
+    the marker's creation. It must fail then, because the recreated lock may have issued tokens in the shared epoch or a
+    higher one. If the lock's node does not exist, it is created together with the marker. Such a node, which has no
+    counter path yet, is a *placeholder*.
     """
     layout, lock, shared = attempt.layout, attempt.lock_path, namespace.shared
     if shared is None or not may_share(attempt):
@@ -132,16 +134,16 @@ def _reserve(attempt: Attempt, session: SessionView, namespace: Namespace, lock_
         unwrap(created)
     # The transaction in `open_shared` checks that the lock's node still has the version of `lock_node`. But if the lock
     # was deleted and recreated before the marker was created, the new node can have that version too, while other
-    # clients are using it. Compare the creation ids to detect that.
+    # clients are using the recreated lock. Compare the creation ids to detect that.
     is_same = lock_node is None or (isinstance(again[0], Node) and again[0].stat.czxid == lock_node.stat.czxid)
     if created is None and isinstance(node, Node) and is_same:
         issued = load_epoch(layout.epoch, node.data)
         former = 0 if lock_node is None else load_lock_epoch(lock, lock_node.data)
         if shared.deletions is None or deletions(locks) != shared.deletions or not former < shared.epoch <= issued:
             # The cached shared epoch may be unsafe for this lock, so issue a new one. For example, if any lock was
-            # deleted since it was issued, that could have been a lock of this name with the same or a higher epoch,
-            # whose tokens would be issued again. The new epoch, `issued + 1`, is safe: all earlier epochs of this name
-            # were opened before the marker was created, and `issued` was read after that.
+            # deleted since the cached epoch was issued, it could have been a lock of this name with the same or a
+            # higher epoch, whose tokens would be issued again. The new epoch, `issued + 1`, is safe: all earlier epochs
+            # of this name were opened before the marker was created, and `issued` was read after that.
             is_contended = issued > shared.epoch  # without contention, the plain compare-and-set is faster
             shared = yield from _issue(layout, namespace, locks, node)
             namespace.shared = shared if is_contended else None

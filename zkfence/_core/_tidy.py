@@ -5,9 +5,10 @@ no contenders, and the next acquisition recreates it in a higher epoch.
 
 How long a lock has been idle must be inferred. For the last creation or deletion of a child, ZooKeeper records only the
 zxid (transaction id), not the time. But every node's stat has both the zxid and the time of its creation and of its
-last data change. Zxids increase over time, so any such pair with an equal or higher zxid gives the latest time at which
-the lock can have been used. The pairs of temporary locks disappear with their nodes within minutes, so
-`record_timestamp` writes one to a lock that remains.
+last data change. Zxids increase over time, so if such a (zxid, time) pair, from any node, has a zxid at or above that
+of the lock's last use, the lock has been idle at least since that pair's time. The pairs of temporary locks disappear
+with their nodes within minutes, so `record_timestamp` creates a longer-lived pair by writing to a lock that is not
+being deleted.
 """
 
 from __future__ import annotations

@@ -93,8 +93,8 @@ class EtcdClient:
             return
         self._is_closed = False
         self._leases: dict[str, Callable[[str], None]] = {}  # the loss callback of each lease, by id
-        # Maps the etcd key of each held lock to the thread that acquired it and its lease. A waiter looks up the
-        # holder's key here, to detect that it would wait for its own thread (`WouldDeadlock`).
+        # Maps the etcd key of each held lock to (the thread that acquired the lock, the lock's lease). A waiter looks
+        # up the holder's key here, to detect that it would wait for its own thread (`WouldDeadlock`).
         self.held: dict[str, tuple[threading.Thread, object]] = {}
         self._connections = [
             create_pool(host, port, (self._tls or ssl.create_default_context()) if secure else None)

@@ -86,8 +86,8 @@ class EtcdLock:
 
         ``timeout`` (seconds or a duration) covers the whole call, and ``None`` waits indefinitely. When it expires, the
         call raises `LockTimeout`, or `NoAnswer` if etcd did not respond. It raises `WouldDeadlock` instead of waiting
-        if this thread already holds the lock; see `zkfence.FencedLock.acquire` for requests and tasks that share a
-        thread.
+        if this thread already holds the lock through the same client; see `zkfence.FencedLock.acquire` for requests and
+        tasks that share a thread.
 
         ``timeout=0`` makes one attempt, which can take up to the lock's ``ttl``. It raises `LockTimeout` if the lock is
         busy, even if this thread is the holder, and `NotConnected` if etcd does not respond.

@@ -55,15 +55,17 @@ class _Lock(LockBase):
 
         Raises `LockTimeout`, `LockCancelled` after `cancel`, `NotConnected` if the client is not running,
         `TooManyLocks` or `AccessDenied`. Raises `WouldDeadlock` instead of waiting for a lock that the caller already
-        holds, unless the lock is reentrant. A failed call's node is deleted, in the background if necessary. Do not
-        call this method from a kazoo watch callback: it would block the thread that delivers the event it waits for.
+        holds through the same client, unless the lock is reentrant. A failed call's node is deleted, in the background
+        if necessary. Do not call this method from a kazoo watch callback: the call would wait for a watch event while
+        blocking the thread that delivers those events.
 
         ``timeout=0`` makes one attempt, which can take up to the session timeout. It raises `LockTimeout` if the lock
         is busy, even if the caller is the holder, and `NotConnected` if ZooKeeper does not respond.
 
-        A thread pool or an event loop runs several requests or tasks in one thread. If another of them acquired the
-        lock in this thread, it may need the thread to release it. The call therefore waits only if it has a ``timeout``
-        and no event loop runs in the thread, and otherwise raises `WouldDeadlock`.
+        A thread pool or an event loop runs several requests or tasks in one thread. If another request or task acquired
+        the lock in this thread, that holder may be unable to release the lock while this call blocks the thread. The
+        call therefore waits only if it has a finite ``timeout`` and no event loop runs in the thread. Otherwise it
+        raises `WouldDeadlock`, except that a reentrant read lock shares the other reader's token.
         """
         if timeout is not None:
             timeout = seconds(timeout, "timeout")

@@ -212,8 +212,9 @@ class LockBase:
                 raise WouldDeadlock(self.name, f"token {own[0].token.dotted}", self._deadlock_advice(own[0]))
         if not (wait and self._would_deadlock(held)) or may_queue(timeout):
             return None
-        # Another request or task holds the read lock in this thread, and the caller must not wait for it. Readers do
-        # not exclude each other, so a reentrant reader can reuse that `Holding` instead of raising `WouldDeadlock`.
+        # Another request or task holds the lock in this thread, and waiting could keep it from releasing the lock (see
+        # `may_queue`). Readers do not exclude each other, so if both are readers, a reentrant caller can reuse that
+        # `Holding` instead of raising `WouldDeadlock`.
         if self._reentrant and held[0].granted.attempt.kind == self._kind == READ:
             record_hold(held[0])
             return held[0]

@@ -32,7 +32,7 @@ _References: TypeAlias = tuple[ref[object], ...]
 # The holds that this context has acquired, as (recent, older). The references are weak, because a release may run in
 # another context, which cannot remove the hold from this variable. Each acquisition removes the dead references from
 # `recent`. A context may hold thousands of locks, and scanning them all each time would be slow, so `older` is scanned
-# only when `recent` has reached `_MAX_RECENT` entries and is merged into it.
+# only when `recent` reaches `_MAX_RECENT` entries, which are then moved to `older`.
 _holds: Final[ContextVar[tuple[_References, _References]]] = ContextVar("zkfence_holds", default=((), ()))
 _MAX_RECENT: Final = 32
 # The holds that the main thread acquired outside any event loop. They belong to the program as a whole, so every task
@@ -42,7 +42,7 @@ _program_holds: Final[WeakSet[object]] = WeakSet()
 
 
 def record_hold(hold: object) -> None:
-    """Record ``hold`` for the current context, or for the whole program in the main thread outside an event loop."""
+    """Record ``hold`` in the current context. In the main thread outside an event loop, record it program-wide."""
     if _is_main_program():
         _program_holds.add(hold)
         return
@@ -72,7 +72,7 @@ def may_queue(timeout: float | None) -> bool:
 
     Waiting blocks this thread, which the lock's holder may need in order to finish and release the lock. If an event
     loop runs here, the holder certainly needs it, so waiting is never allowed. In a thread pool, the holder can usually
-    continue in another thread, but all of them may be blocked too, so the wait needs a finite timeout.
+    continue in another thread, but all the pool's other threads may be blocked too, so the wait needs a finite timeout.
     """
     return timeout is not None and timeout < math.inf and not _is_loop_running()
 
@@ -82,7 +82,7 @@ def _is_main_program() -> bool:
 
 
 def _is_loop_running() -> bool:
-    # Do not import asyncio, which is slow. If the program has not imported it, no event loop can be running.
+    # Importing asyncio is slow, so avoid it. If the program has not imported asyncio, no event loop can be running.
     if asyncio := sys.modules.get("asyncio"):
         with suppress(RuntimeError):
             return bool(asyncio.get_running_loop())

@@ -91,8 +91,8 @@ class HolderLookup:
     def timed_out(self, timeout: float, guid: str) -> LockTimeout:
         """Return the error for a timed-out acquisition: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive.
 
-        ``guid`` identifies the acquisition's contender node, to recognize whether the holder that was found is the
-        caller.
+        ``guid`` identifies the acquisition's contender node. It is used to detect that the lookup found the caller
+        itself as the holder.
         """
         session, query = self._session, self._query
         if query is None:  # the wait never started, because ZooKeeper was unresponsive or the client was busy
