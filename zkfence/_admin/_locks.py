@@ -142,13 +142,14 @@ def holder_with(queue: Sequence[Contender], lock_name: str, expect: Token) -> Co
 class IdleLocks:
     """The result of `find_idle`. A lock is *free* if it has no contenders, and *idle* if it has been free long enough.
 
-    ZooKeeper records a lock's last use only as a transaction id (zxid). `find_idle` bounds its time by the creation and
-    modification times of nodes, which ZooKeeper records together with their zxids.
+    ZooKeeper records a lock's last use only as a transaction id (zxid). But it records both a zxid and a time for each
+    node's creation and last modification. Zxids increase over time, so `find_idle` uses those pairs as bounds for the
+    time of the last use.
 
     - ``names``: the number of locks in the namespace, including those that do not match the pattern.
     - ``lock_names``: the idle locks.
     - ``last``: the highest zxid that is known to be at least ``idle`` seconds old. No idle lock was used after it.
-    - ``undated``: free locks for which the bounds do not show whether the last use was ``idle`` seconds ago.
+    - ``undated``: free locks for which the bounds do not show whether the last use was at least ``idle`` seconds ago.
     - ``to_date``: the lock on which `tidy` records a timestamp, or ``None``. It is the least recently used free lock
       that is not idle and whose nodes have not been written since its last use.
     - ``unreadable``: locks that could not be read, and may or may not be idle.
@@ -189,7 +190,8 @@ def find_idle(
     names = 0
     free: list[str] = []
     last_used = array("q")  # one zxid per free lock; a list of (name, zxid) pairs would use twice the memory
-    # One flag per entry of `free`: true if none of the lock's nodes has been written since its last use.
+    # One flag per entry of `free`: true if none of the lock's nodes has been written since the lock's last use. Only
+    # such a lock may become `to_date`; `has_timestamp` explains why.
     without_timestamp = bytearray()
     unreadable = []
     for name, lock in _read_locks(session, layout, "*", on_progress):
@@ -215,10 +217,10 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
 
     A removed lock is recreated on its next use, with higher tokens, which consumes one of the namespace's 2**32 epochs.
 
-    ZooKeeper records the transaction id (zxid) of a lock's last use, but not its time. `find_idle` can tell that the
-    use is old enough only if some node was written after it, and that write is old enough. This call therefore also
-    rewrites a node of the lock ``found.to_date``, if there is one, without changing its data. Once that write is old
-    enough, a later run can recognize every lock that was last used before it as idle.
+    ZooKeeper records the transaction id (zxid) of a lock's last use, but not its time. `find_idle` can tell that a lock
+    is idle only if a node of some lock was written at or after that zxid, and at least ``idle`` seconds ago. This call
+    therefore also rewrites a node of the lock ``found.to_date``, if there is one, without changing its data. A run at
+    least ``idle`` seconds later can then recognize as idle every lock that was last used before this rewrite.
 
     Safe to interrupt and to repeat. Raises `NotConnected` or `NamespaceDamaged`.
     """

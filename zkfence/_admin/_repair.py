@@ -234,7 +234,9 @@ def _raise_all(
     *,
     dry_run: bool = False,
 ) -> tuple[int, dict[str, Remaining]]:
-    """Raise the locks above the epoch ``cutoff``. ``nodes`` has the names of their nodes under ``/locks``.
+    """Raise each lock whose epoch is at most ``cutoff``: delete it, so that its next use gives it a higher epoch.
+
+    ``nodes`` has the names of the nodes under ``/locks`` to check.
 
     Return the number of locks that were raised (or would be, in a dry run), and the locks that are busy or failed,
     keyed by node name. Locks that were already above the cutoff are in neither.
@@ -254,9 +256,9 @@ def _raise_all(
 def _raise_batch(
     session: Session, locks: Sequence[str], cutoff: int, *, dry_run: bool = False
 ) -> list[RaiseResult | Remaining]:
-    """Raise one batch of locks above the epoch ``cutoff``, and return one result for each path in ``locks``.
+    """Raise one batch of locks (see `_raise_all`), and return one result for each path in ``locks``.
 
-    The result is a `Remaining` if that lock is busy or failed with a `LockError`. The other locks are still raised.
+    A lock that is busy, or fails with a `LockError`, gets a `Remaining` as its result and does not stop the batch.
     """
 
     def steps(lock: str) -> Steps[RaiseResult | Remaining]:
@@ -272,10 +274,10 @@ def _raise_batch(
 def _raise_as_holder(
     session: Session, layout: Layout, busy: Remaining, cutoff: int, deadline: float
 ) -> RaiseResult | Remaining:
-    """Queue for a lock that was in use, and raise it above the epoch ``cutoff`` while holding it.
+    """Queue for a lock that was in use, and raise it (see `_raise_all`) while holding it.
 
-    ``busy`` is the result of the earlier attempt to raise it. It is returned unchanged if the deadline passes or the
-    session expires first.
+    ``busy`` is the result of the earlier attempt to raise the lock. If the deadline passes or the session expires
+    first, this function returns ``busy`` unchanged.
     """
     guid = fresh_id()
     # An operator's default_acl may not include the workers, which must be able to read this node.

@@ -25,9 +25,9 @@ from .._session._session import Session
 from ._repair import audit, name_of
 
 _log: Final = logging.getLogger("zkfence")
-# The floor cannot rise above the oldest counter path of the selected locks. Retirement is reported as stalled once that
-# path is this many seconds old. The limit is well above the 60 seconds within which ZooKeeper, by default, removes the
-# counter path of an idle temporary lock.
+# The floor cannot rise above the epoch of the oldest counter path among the locks with the prefix. Retirement is
+# reported as stalled once that path is this many seconds old. The limit is well above the 60 seconds within which
+# ZooKeeper, by default, removes the counter path of an idle temporary lock.
 _STALL_AGE: Final = 300
 
 
@@ -58,12 +58,13 @@ def retire_marks(
 
     The store first records a *floor*: the lowest token that a present or future grant of those locks can have. From
     then on, a resource without a mark rejects every token below it. Marks below the floor are then deleted in small
-    batches, unless their resource has data. Workers can keep running, and it is safe to interrupt and to repeat.
+    batches, unless their resource has data. Workers can keep running, and the call is safe to interrupt and to repeat.
 
     Only the mark records which lock guards a resource, so any lock can claim the resource once its mark is deleted. The
-    delegates of a released grant are then rejected, because their token is below the floor. If ``zkfence namespace
-    adopt`` has changed the namespace's id, the marks that were written under its former ids are deleted too, once the
-    floor is above the token that was passed to that command.
+    delegates of a released grant are rejected from then on, because their token is below the floor. If ``zkfence
+    namespace adopt`` has changed the namespace's id, the marks that were written under its former ids are deleted too,
+    once the floor is above both the token that was passed to that command and every token that the namespace had issued
+    by then.
 
     The result has these fields:
 
@@ -73,8 +74,8 @@ def retire_marks(
       that epoch until the lock is removed.
     - ``oldest_lock_in_use``: whether that lock has a holder or waiters.
     - ``oldest_lock_age``: the seconds since that lock entered that epoch, or ``None``.
-    - ``warning``: a problem and its remedy, which are also logged, or ``None``. It is set if the oldest lock is at
-      least five minutes old, or if nothing was retired because ``force`` is required.
+    - ``warning``: a problem and its remedy, which are also logged, or ``None``. It is set if ``oldest_lock_age`` is at
+      least five minutes, or if nothing was retired because ``force`` is required.
 
     :param store: A blocking PostgreSQL, MySQL, SQLite, Redis or memory receiver. Others raise `ReceiverError`.
     :param prefix: The start of the lock names, not a pattern. An empty prefix selects all locks of the namespace.
@@ -175,8 +176,8 @@ def _tidy_command(client: KazooClient, namespace: str, pattern: str) -> str:
 
 
 def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Floor) -> None:
-    # Only a namespace that has run out of epochs may be closed. Accept one remaining epoch too, because that is as far
-    # as `zkfence epoch raise` can exhaust a namespace: it always leaves the last epoch unused.
+    # Only a namespace that has run out of epochs may be closed. Accept one remaining epoch too, because `zkfence epoch
+    # raise`, with which an operator can use up the epochs, always leaves the last one unused.
     if found.epochs_left > 1:
         raise RepairRefused(
             f"namespace {layout.namespace} has {found.epochs_left:,} epochs left, and closing it cannot be undone, so "
@@ -192,10 +193,10 @@ def _check_closable(client: KazooClient, layout: Layout, prefix: str, found: Flo
 def _find_predecessor(stored: Mapping[str, Token], own_ids: Container[str], prefix: str) -> str | None:
     """Return a warning if the store has a floor of another namespace id for some of the same lock names.
 
-    Ids that were closed (their floor is `MAX_TOKEN`) are ignored. Any other id may belong to a lost ensemble whose
-    workers still have stamps. Retirement raises only the floors of ``own_ids``, which include the lost id only after
-    `zkfence namespace adopt`. Until then, only a resource's mark rejects those stamps (with `WrongNamespace`), so the
-    caller must not delete the current namespace's marks.
+    ``own_ids`` (this namespace's current and former ids) and closed ids (whose floor is `MAX_TOKEN`) are ignored. Any
+    other id may belong to a lost ensemble whose workers still have stamps. Retirement raises only the floors of
+    ``own_ids``, which include the lost id only after `zkfence namespace adopt`. Until then, only a resource's mark
+    rejects those stamps (with `WrongNamespace`), so the caller must not delete the current namespace's marks.
     """
     for other in stored:
         other_id, _, names = other.partition("/")

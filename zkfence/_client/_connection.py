@@ -79,7 +79,8 @@ class StoppableConnection(SearchingConnection):
 
     def zk_loop(self) -> None:
         # The retry policy still has the time.sleep that kazoo bound on import, which would block all greenlets if
-        # gevent or eventlet has patched the function since. Use the current one, which `Handler.start` has looked up.
+        # gevent or eventlet has patched the function since. Use the current time.sleep, which `Handler.start` has
+        # looked up.
         self.retry_sleeper.sleep_func = self.handler.sleep_func
         try:
             super().zk_loop()

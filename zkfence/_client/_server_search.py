@@ -93,7 +93,7 @@ class SearchingConnection(ConnectionHandler):
             if server not in self._lookups or not self._lookups[server].is_alive():
                 try:
                     self._lookups[server] = self.handler.spawn(self._look_up, *server)
-                except RuntimeError:  # no thread is available
+                except RuntimeError:  # no thread can be started, so do the lookup in this one
                     self._look_up(*server)
         for lookup in filter(None, map(self._lookups.get, servers)):
             lookup.join(None if deadline is None else max(deadline - time.monotonic(), 0))

@@ -95,8 +95,9 @@ class Acquisition:
     def _try_once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
         # `guess` lets `find_epoch` skip its read of /epoch. But `InheritedAcl` loads the ACL for new nodes only along
-        # with that read, so a guess could create a node before the ACL is known. `_reads_own` is true until the session
-        # has acquired a lock with this ACL, which shows that the ACL has been loaded, so guess only after that.
+        # with that read, so a guess could create a node before the ACL is known. So guess only if `_reads_own` is
+        # false: that means that the session has already acquired a lock with this ACL (see `_acquisition` in
+        # _locks/_lock_base.py), and has therefore loaded the ACL.
         cached = session.cache.lock(attempt.lock_path) or (
             yield from find_epoch(attempt, session, self._fresh_id, guess=not self._reads_own)
         )
@@ -136,8 +137,8 @@ class Acquisition:
         """Create the attempt's node and read the counter path in one batch.
 
         On return, ``attempt.path`` is the new node's path, or empty if the create failed because the counter path does
-        not exist. Return the counter path's data and stat as read right after the create. Return ``None`` if there is
-        no such read, because it failed or the create itself did not return the node.
+        not exist. Return the counter path's data and stat as read right after the create. Return ``None`` if the create
+        or that read failed, or if the node had to be found by a search (after a lost response or `NodeExists`).
         """
         attempt, epoch = self._attempt, cached.epoch
         counter = counter_path(attempt.lock_path, epoch)

@@ -29,7 +29,8 @@ class Namespace:
     shared: SharedEpoch | None = None
     issued: int = 0  # a lower bound for /epoch, or 0 if the last lock that was looked up did not exist
     # The version that /epoch will have once the transactions that this session has sent to open locks have succeeded,
-    # or None if there is no prediction. It lets `_epochs` send the next one without waiting for their responses.
+    # or None if there is no prediction. It lets `_epochs` send another such transaction without waiting for the
+    # responses to the earlier ones.
     next_version: int | None = None
     has_warned: bool = False  # whether the session has logged that half of the epochs are used
 

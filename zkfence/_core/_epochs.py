@@ -8,9 +8,9 @@
                │ └───► SHARE     the lock is missing or has no counter path, and the session has lost a SWAP before
                └────── after a lost race or a lost response, with backoff
 
-GUESS (`_guess`) is an optional shortcut. It assumes that this lock exists if the last lock that the session looked up
-did, and then reads only the lock's node. If that last lock did not exist and this one is temporary, it tries SHARE
-without reading. A wrong guess costs a round trip, and continues with READ.
+GUESS (`_guess`) is an optional shortcut. If the previous lock that the session looked up existed, GUESS assumes that
+this lock exists too, and reads only its node. If the previous lock did not exist and this one is temporary, GUESS tries
+SHARE without reading. A wrong guess costs a round trip, and the lookup continues with READ.
 
 READ (`_read`) reads ``/epoch`` and then the lock's node. If the caller found the counter path closed, READ then checks
 that this is still true: the attempt's node with a number at the limit still exists, or the path is still missing.
@@ -28,8 +28,9 @@ client with high latency could lose indefinitely. It reserves the lock's node wi
 and then opens the lock in an epoch that other locks may have too.
 
 A restarted server can omit an existing counter path from a lock's children (see `_lock_nodes.list_locks`). No step
-therefore concludes from a listing that a counter path is missing, and none deletes a lock's node.
-docs/internals/protocol.md, "The counter path", states the rules and their rationale.
+therefore concludes from a listing that a counter path is missing, and none deletes a lock's node, which such a server
+would allow although the omitted path may still have contenders. docs/internals/protocol.md, "The counter path", states
+the rules and their rationale.
 """
 
 from __future__ import annotations
@@ -71,8 +72,9 @@ from ._shared_epoch import may_share, open_shared, share_epoch
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
 # `_swap` counts this session's transactions in flight as the version that it predicts for /epoch minus the version that
-# it has read. Versions wrap around, so a very old prediction can also give a positive difference. A difference of at
-# least this much is too large to be a real count, so the prediction is then ignored.
+# it has read. An outdated prediction normally gives a negative difference, but versions wrap around, so a very old one
+# can give a positive difference. `_swap` therefore ignores the prediction if the difference is at least this limit,
+# which is too large to be a real count.
 _MAX_PENDING: Final = 2**20
 
 
@@ -179,9 +181,10 @@ class _EpochLookup:
         except LOST_RACE as failure:
             namespace.next_version = None
             if isinstance(failure, NodeExists) and lock_node is not None:
-                # The transaction reports its first failure, so the earlier write of /epoch passed its version check,
-                # and no client has opened the new epoch. The node that exists at its counter path was therefore not
-                # created by zkfence. Skip that epoch on the next attempt.
+                # Creating the new counter path failed. A transaction reports its first failure, so the write of /epoch
+                # before that create passed its version check, which shows that no client has opened the new epoch. The
+                # node that already exists at that path was therefore not created by zkfence. Skip that epoch on the
+                # next attempt.
                 self._occupied = max(issued, self._occupied) + 1
             elif isinstance(failure, NoNode):
                 yield from _check_locks(self._layout, epoch_node)
@@ -196,21 +199,23 @@ class _EpochLookup:
         ``issued`` and ``version`` are the value and the version of ``/epoch``, as last read.
         """
         attempt = self._attempt
-        # The prediction below assumes that each write of /epoch adds 1 to both its value and its version. Only `zkfence
-        # epoch raise` and `zkfence namespace adopt` add more to the value. Both also change the namespace node, so this
-        # check fails the transaction if either has run since the session cached that node.
+        # `namespace.next_version`, which predicts the state of /epoch, is used below on the assumption that each write
+        # of /epoch adds 1 to both its value and its version. Only `zkfence epoch raise` and `zkfence namespace adopt`
+        # add more to the value. Both also change the namespace node, so this `Check` fails the transaction if either
+        # has run since the session cached that node.
         changes: list[Check | Create | SetData] = [Check(self._layout.namespace, namespace.version)]
         pending = 0 if namespace.next_version is None else version_after(namespace.next_version, -version)
-        # `pending` counts this session's transactions that increment /epoch but had not been applied when it was read.
-        # ZooKeeper applies a session's requests in order, so expect the value and the version that they will leave. If
-        # that is wrong, the version check fails and the lookup is retried.
+        # `pending` counts this session's transactions that increment /epoch but had not been applied when /epoch was
+        # read. ZooKeeper applies a session's requests in order, so expect the value and the version that those
+        # transactions will leave. If that prediction is wrong, the version check fails and the lookup is retried.
         if lock_node is None and 0 < pending < _MAX_PENDING:
             issued, version = issued + pending, version_after(version, pending)
         epoch = max(issued, self._occupied) + 1
         if epoch - issued > epochs_left(issued, version):
             raise EpochExhausted(self._layout.namespace)
-        # There is more than one value only if an occupied epoch is skipped. Write each one separately, so that the
-        # version of /epoch rises by as much as its value, which the prediction above relies on.
+        # The loop runs more than once only to skip an epoch whose counter path is occupied by a node that zkfence did
+        # not create. Write each value separately, so that the version of /epoch rises by as much as its value, which
+        # the prediction above relies on.
         for value in range(issued + 1, epoch + 1):
             changes.append(SetData(self._layout.epoch, b"%d" % value, version))
             version = namespace.next_version = version_after(version, 1)
@@ -220,8 +225,8 @@ class _EpochLookup:
             changes.append(SetData(self._lock, dump(epoch=epoch), lock_node.stat.version))
         if attempt.path:
             # The attempt still has a node in the closed counter path. An `Attempt` can track only one node for
-            # clean-up, so this transaction deletes the old node without creating a new one. The caller creates that
-            # afterwards.
+            # clean-up, so this transaction deletes the old node without creating a new one. The caller of `find_epoch`
+            # creates the new node afterwards.
             counter = Create(counter_path(self._lock, epoch), container=attempt.temporary)
             yield from send_one(Multi((Delete(attempt.path), *changes, counter)))
             attempt.clear_node()

@@ -29,7 +29,7 @@ DirectoryState: TypeAlias = "tuple[int, int, int]"  # device, inode, ctime in na
 _MIN_DELAY: Final = 0.0005  # seconds; exponential backoff while another process holds the lock
 _MAX_DELAY: Final = 0.002  # short, because a heavily used lock is free only briefly
 # Seconds that `DatabaseFile.create_tables` waits for the write lock to add `_tables.ADD_WITNESS` to an existing
-# database. The wait is short because that addition is optional.
+# database. The wait is short because the receiver works without that addition, which only detects dropped tables.
 _WITNESS_WAIT: Final = 0.5
 # Timestamp resolution in nanoseconds: a kernel clock tick, or two seconds on the oldest file systems.
 _CLOCK_TICK: Final = 20_000_000
@@ -92,8 +92,8 @@ class DatabaseFile:
     def create_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
         """Create zkfence's tables in one transaction, unless the database already has them.
 
-        Raises `UnsafeStore` if they have an unsupported format, or if one of them is known to have been dropped. A
-        dropped table is not recreated, because without its contents stale tokens could be accepted.
+        Raises `UnsafeStore` if they have an unsupported format, or if one of them was dropped (see `_tables.objects`).
+        A dropped table is not recreated, because without its contents stale tokens could be accepted.
         """
         if not self.retry(lambda: self.has_tables(connection), self.path, deadline):
             self._run_script(connection, _tables.MIGRATION + _tables.ADD_WITNESS, deadline)
@@ -101,7 +101,8 @@ class DatabaseFile:
             return
         # A database from an earlier release lacks the view and triggers that detect dropped tables
         # (`_tables.ADD_WITNESS`). Adding them needs the write lock, but opening an existing database must succeed even
-        # while another process holds that lock. So ignore a failure: the next receiver to open it tries again.
+        # while another process holds that lock. So ignore a failure: the next receiver to open the database tries
+        # again.
         with suppress(StoreBusy, sqlite3.Error):
             if _tables.WITNESS not in _tables.objects(connection):
                 self._run_script(connection, _tables.ADD_WITNESS, min(deadline, time.monotonic() + _WITNESS_WAIT))

@@ -32,7 +32,7 @@ def floors(connection: sqlite3.Connection) -> dict[str, Token]:
     """Return the floors by prefix. Raises `UnsafeStore` if the table of marks, data or floors was dropped.
 
     If the marks table was dropped and recreated empty, every resource looks new. Each request that finds no mark calls
-    this function, so it fails here instead of accepting a stale token.
+    this function, so the check in `objects` fails that request before a stale token can be accepted.
     """
     if "zkfence_floors" not in objects(connection):
         return {}
@@ -40,8 +40,8 @@ def floors(connection: sqlite3.Connection) -> dict[str, Token]:
 
 
 def raise_floor(connection: sqlite3.Connection, prefix: str, floor: Token) -> Token:
-    # Called only for its check: it raises `UnsafeStore` if a table was dropped. Otherwise `_CREATE` would recreate a
-    # dropped zkfence_floors as an empty table, and the loss of its floors would go unnoticed.
+    # Call `objects` only for its check, which raises `UnsafeStore` if a table was dropped. Otherwise `_CREATE` would
+    # recreate a dropped zkfence_floors as an empty table, and the loss of its floors would go unnoticed.
     objects(connection)
     for statement in _CREATE:
         connection.execute(statement)

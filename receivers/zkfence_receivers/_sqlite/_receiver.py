@@ -84,8 +84,8 @@ class SqliteReceiver(Receiver):
 
     The receiver is thread-safe. SQLite's file locking breaks in a child process that inherits an open connection, so
     the receiver closes its connections before a fork. A child that was forked outside a ``transaction()`` block can
-    therefore use it. If your own code had a connection to the file open during the fork, the child must not use the
-    database at all; the receiver cannot detect that. uWSGI forks without running Python's fork hooks, so the
+    therefore use the receiver. If your own code had a connection to the file open during the fork, the child must not
+    use the database at all; the receiver cannot detect that. uWSGI forks without running Python's fork hooks, so the
     connections stay open, and requests in its workers raise `StoreFailed` if the receiver made a request before the
     fork.
 
@@ -122,7 +122,8 @@ class SqliteReceiver(Receiver):
             deadline = self._deadline()
             # Close this connection instead of pooling it. uWSGI forks without running the hook that closes pooled
             # connections, and a child that inherits an open one cannot use the database. With an empty pool, the
-            # workers can use a receiver that was created before the fork, as long as it has made no request.
+            # workers can use a receiver that was created before the fork, provided that the parent made no request with
+            # that receiver.
             borrowed = BorrowedConnection(self._connections, real_path, deadline, reusable=False)
             with translated(real_path), borrowed as connection:
                 self._database.create_tables(connection, deadline)

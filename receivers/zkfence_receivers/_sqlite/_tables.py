@@ -154,7 +154,8 @@ def objects(connection: sqlite3.Connection) -> set[str]:
     """Return the names of zkfence's tables, views and triggers.
 
     Raises `UnsafeStore` if the table of marks, data or floors was dropped. `ADD_WITNESS` explains how that is detected
-    for the first two. For the floors, the evidence is that their trigger, which is on the marks table, still exists.
+    for the first two. zkfence_floors is created together with the trigger zkfence_check_floor, which is on the marks
+    table. So if that trigger exists without zkfence_floors, the table was dropped.
     """
     names = {name for (name,) in connection.execute(_OBJECTS)}
     if WITNESS in names and not names >= {"zkfence_marks_witness", "zkfence_data_witness"}:

@@ -124,7 +124,7 @@ class Stepper:
         """
         # Submit `fast` now, rather than when `slow` pauses. `slow` may be paused inside an executor's submit(), which
         # holds a lock that all executors share, so calling submit() then could deadlock. The executor for `fast` has
-        # one thread, so the `start.wait` task ahead of `fast` delays it until the pause sets `start`.
+        # one thread, which first runs `start.wait`, so `fast` does not begin until `start` is set.
         start = threading.Event()
         self._fast.submit(start.wait)
         running = self._fast.submit(fast)

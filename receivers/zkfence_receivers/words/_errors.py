@@ -6,7 +6,7 @@
     ├── InvalidName            an invalid lock or resource name
     ├── InvalidToken           not a fencing token
     ├── InvalidStamp           not a stamp, or one of a newer format
-    ├── TurnHeld               a request inside a block of the same grant and resource, which would deadlock
+    ├── TurnHeld               a request would deadlock with an open transaction or pipeline of its grant and resource
     ├── RetryableError         an additional base class of the errors after which a job can be retried
     ├── zkfence.LockError      errors raised by locks; see zkfence
     └── ReceiverError
@@ -23,7 +23,7 @@
         ├── AlreadyApplied     the request repeats one that was applied, and whose result was not stored
         ├── MarkCorrupt        the mark is unusable; needs an operator
         ├── OutcomeUnknown     the store did not respond; the change may have been applied
-        ├── TransactionEnded   the user's block committed or rolled back explicitly
+        ├── TransactionEnded   the code in a transaction() block committed or rolled back explicitly
         ├── StoreBusy          another request kept the resource locked
         ├── StoreFailed        the request failed; nothing was changed
         └── UnsafeStore        the store's configuration cannot guarantee fencing
@@ -210,8 +210,8 @@ class ReadOnlyServer(UnsafeStore, RetryableError):
 
 
 # Metrics, the command line and HTTP responses identify an error by __name__. Users cannot import ReadOnlyServer from
-# the public package, so report it under the name of its public base class. __qualname__ is unchanged, so pickle and
-# Celery, which look classes up by that name, still restore a ReadOnlyServer.
+# the public package, so give it the name of its public base class. Pickle and Celery look classes up by __qualname__,
+# which is unchanged, so they still restore a ReadOnlyServer.
 ReadOnlyServer.__name__ = UnsafeStore.__name__
 
 

@@ -187,8 +187,9 @@ class WrongNamespace(WrongLock):
         assert mark is not None
         namespace_id, slash, _ = mark.lock.partition("/")
         known = namespace_id and slash and stamp.lock and not _is_etcd_lock(stamp.lock, mark.lock)
-        # The command makes the rebuilt ensemble issue only tokens above this one, which must exceed every token of the
-        # lost ensemble. That ensemble may have issued higher epochs than the one in this mark, so add a wide margin.
+        # The command makes the rebuilt ensemble issue only tokens higher than `above`, so `above` must exceed every
+        # token of the lost ensemble. The lost ensemble may have issued higher epochs than this mark's, so add a wide
+        # margin.
         above = f"{mark.token.epoch + 1_000_000}.0"
         self.command = f"zkfence namespace adopt --id {shlex.quote(namespace_id)} --above {above}" if known else ""
         super().__init__(resource, stamp, mark)
