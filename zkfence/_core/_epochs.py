@@ -28,9 +28,9 @@ client with high latency could lose indefinitely. It reserves the lock's node wi
 and then opens the lock in an epoch that other locks may have too.
 
 A restarted server can omit an existing counter path from a lock's children (see `_lock_nodes.list_locks`). No step
-therefore concludes from a listing that a counter path is missing, and none deletes a lock's node, which such a server
-would allow although the omitted path may still have contenders. docs/internals/protocol.md, "The counter path", states
-the rules and their rationale.
+therefore concludes from a listing that a counter path is missing. No step deletes a lock's node either: the acquisition
+would recreate it immediately, and deleting and recreating a node is what triggers that server bug.
+docs/internals/protocol.md, "The counter path", states the rules and their rationale.
 """
 
 from __future__ import annotations
