@@ -51,8 +51,8 @@ def start(
 
     A scrape endpoint reports only its own process. If your server forks workers, call ``start()`` in each worker after
     the fork, with a meter provider that pushes its metrics, for example over OTLP. Call the returned function before
-    you shut that provider down, so that the last events are counted. The function is also called automatically at a
-    normal interpreter exit.
+    you shut that provider down, so that the last events are counted. At a normal interpreter exit, the returned
+    function is called automatically.
     """
     meter = metrics.get_meter("zkfence", meter_provider=meter_provider)
     spans = _Spans(trace.get_tracer("zkfence", tracer_provider=tracer_provider))
@@ -74,8 +74,9 @@ def start(
         stop_listening()
         counts.stop()
 
-    # atexit runs its hooks in reverse order. A provider registers its hook for the final export when it is created, so
-    # stop() runs first, and that export includes the last events and the reset gauges.
+    # atexit runs its hooks in reverse order. An OpenTelemetry provider that was created before this call has already
+    # registered the hook for its final export. stop() therefore runs first, and that export includes the last events
+    # and the gauges that `_Metrics.stop` has reset.
     atexit.register(stop)
     return stop
 
@@ -83,8 +84,9 @@ def start(
 class _ForkCheck:
     """Logs one warning in a forked child whose metrics never reach Prometheus, because only its parent is scraped.
 
-    OpenTelemetry has no API that shows whether metrics are being exported. This class assumes that they are if they
-    have been collected since the fork, or if the child has a thread that serves or pushes them.
+    OpenTelemetry has no API that shows whether metrics are being exported. This class treats the child's metrics as
+    exported in two cases: they have been collected since the fork, or the child has a thread that serves or pushes
+    them.
     """
 
     def __init__(self) -> None:

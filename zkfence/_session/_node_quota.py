@@ -24,7 +24,7 @@ class QuotaNode(Protocol):
 
 class NodeQuota:
     def __init__(self, pending_nodes: dict[int, ContenderKey]) -> None:
-        """``pending_nodes`` is the session's record of nodes that it is creating or that are waiting for a lock.
+        """``pending_nodes`` is `Session.pending_nodes`: contenders that may have a node but were not granted a lock.
 
         `reserve` adds an entry under ``id(node)``, so that `remove_orphaned_nodes` does not delete the node. The entry
         is removed by `cancel`, or by `HeldLocks.add` when the lock is granted.

@@ -56,8 +56,9 @@ class Session:
     def __init__(self, client: KazooClient) -> None:
         self.client = client
         self.kazoo = KazooAdapter(client, self._watch)
-        # The contenders that are still acquiring a lock or have given up, and whose nodes may exist, by id() of their
-        # `Attempt`. `remove_orphaned_nodes` must not mistake these nodes for orphans.
+        # The contenders that may have a node but were not granted a lock: they are still acquiring it, or have given up
+        # and await cleanup. The key is the id() of the contender's `Attempt`. `remove_orphaned_nodes` must not mistake
+        # these nodes for orphans.
         self.pending_nodes: dict[int, ContenderKey] = {}
         self.quota = NodeQuota(self.pending_nodes)
         self.pending_removals: deque[Attempt] = deque()  # attempts whose nodes await background deletion

@@ -56,14 +56,14 @@ def _load_command(name: str) -> Any:
 def _convert(parameter: Any, convert_with_typer: Callable[..., Any], ctx: Any, value: Any) -> Any:
     """Convert the simplest argument values directly, and pass the others to typer.
 
-    typer's own conversion imports pydantic, even for ``None``, which adds 0.15 s to the start of a command.
+    typer's own conversion imports pydantic for most values, even ``None``. That import adds 0.15 s to start-up.
     """
     # After any error, fall back to typer's conversion. It reports an invalid value properly, and also works if this
     # version of typer lacks the internal attributes that are used here.
     with suppress(Exception):
         declared = parameter.type_descriptor
         if parameter.name == "help" and value is None:
-            # --help was not passed. Give typer False instead of None: it converts a bool without importing pydantic.
+            # --help was not passed. Replace None with False, which typer can convert without importing pydantic.
             value = False
         elif parameter.callback is None and (value or not parameter.required):
             if declared.annotation == list[str]:

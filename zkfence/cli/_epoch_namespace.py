@@ -46,10 +46,10 @@ def raise_epoch(
 ) -> None:
     """Make all locks issue tokens above TOKEN.
 
-    Use this after ZooKeeper was restored from a backup, when claims fail with TokenRegressed. Free locks are raised
-    immediately. A held lock is never taken from its holder: the command waits up to --wait in total for such locks to
-    be released, and then lists those that it could not raise. It never lowers a token, and is safe to repeat and to run
-    while workers are active.
+    Use this after ZooKeeper was restored from a backup, when claims fail with TokenRegressed. The command raises each
+    lock, which means moving it to a higher epoch. Free locks are raised immediately. A held lock is never taken from
+    its holder: the command waits up to --wait in total for such locks to be released, and then lists those that it
+    could not raise. The command never lowers a token, and is safe to repeat and to run while workers are active.
 
     Exit status: 0 if all locks were raised; 1 on failure; 2 for invalid arguments; 3 if some locks were not raised.
     """
@@ -73,13 +73,13 @@ def adopt_namespace(
     This fixes WrongNamespace, and raises tokens above TOKEN like `zkfence epoch raise`, with the same exit statuses.
 
     Use it ONLY if the old ensemble is permanently down and its workers are stopped. Two running ensembles with the same
-    id grant each lock twice, and stores cannot distinguish them. If a worker is just connected to the wrong ensemble,
+    id grant each lock twice, and stores cannot distinguish them. If a worker is merely connected to the wrong ensemble,
     fix its configuration instead.
 
-    Run it before starting the workers. Otherwise they create the namespace with a new random id, which stores record in
-    the mark of every resource that is claimed for the first time. Once this command has replaced that id, claims of
-    those resources fail with WrongNamespace until `zkfence receiver retire` removes their marks. Some marks cannot be
-    removed; see `zkfence docs repair`.
+    Run the command before starting the workers. Otherwise they create the namespace with a new random id, and that id
+    is recorded in the mark of every resource that is claimed for the first time. Once this command has replaced that
+    id, claims of those resources fail with WrongNamespace until `zkfence receiver retire` removes their marks. Some
+    marks cannot be removed; see `zkfence docs repair`.
     """
     _RepairCommand(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-# rich is used only inside functions. Import it here too, so that if it is not installed, `main` reports the missing
-# `cli` extra before the command has done any work.
+# rich is used only inside functions. Import it here too, so that if it is not installed, `zkfence.cli.main` reports the
+# missing `cli` extra before the command has done any work.
 import rich  # noqa: F401
 
 

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import IO, Annotated, Final
 
-# rich is used only inside functions. Import it here too, so that if it is not installed, `main` reports the missing
-# `cli` extra before the command has done any work.
+# rich is used only inside functions. Import it here too, so that if it is not installed, `zkfence.cli.main` reports the
+# missing `cli` extra before the command has done any work.
 import rich  # noqa: F401
 import typer
 

@@ -28,10 +28,11 @@ _LOCK_TIMEOUT: Final = 10.0
 def recover(store: StoreAdapter, config: Config, yes: Yes = False, as_json: Json = False) -> None:
     """Recover a file store that was copied or restored without its extended attributes. Stop the workers first.
 
-    Each file that has lost its attribute is accepted with its current content and stamped with a new token. The command
-    gets that token by acquiring the file's lock, so pass the workers' ZooKeeper settings. No marks are deleted. Claimed
-    directories and datasets do not depend on attributes, and are left unchanged. The command is safe to interrupt and
-    to repeat.
+    A file store records each file's last write in an extended attribute, and rejects a file that lacks it. This command
+    accepts the current content of each such file, and recreates the attribute with a new token. It gets that token by
+    acquiring the ZooKeeper lock that guards the file, so pass the workers' ZooKeeper settings. No marks are deleted.
+    Claimed directories and datasets do not depend on attributes, and are left unchanged. The command is safe to
+    interrupt and to repeat.
 
     Exit status: 0 on success, 1 if any resource could not be recovered, 2 for invalid arguments.
     """
@@ -61,11 +62,12 @@ def recover(store: StoreAdapter, config: Config, yes: Yes = False, as_json: Json
 
 
 def _adopt(receiver: FileReceiver, client: Client, namespace_id: str | None, resource: str, mark: Mark) -> None:
-    """Acquire the resource's lock, and call `FileReceiver.adopt` to stamp the existing file with the new token.
+    """Acquire the resource's lock, and call `FileReceiver.adopt` to accept the existing file under the new token.
 
-    The token in ``mark`` cannot be reused. The lost attribute recorded the number (``op``) of the last request that was
-    applied under that token, and without it the store could apply a duplicate of that request again. Once the mark has
-    a higher token, all requests with the old one are rejected as stale.
+    The token in ``mark`` cannot be reused. The file's lost extended attribute recorded the number (``op``) of the last
+    request that was applied under that token. Without that number, the store could not recognize a duplicate of the
+    request, and would apply it again. Once the mark has a higher token, all requests with the old token are rejected as
+    stale.
     """
     owner, _, lock = mark.lock.partition("/")
     # Compare the namespace ids before acquiring the lock. If --zk or --namespace is wrong, the acquisition would create
@@ -86,5 +88,5 @@ def _adopt(receiver: FileReceiver, client: Client, namespace_id: str | None, res
     finally:
         # adopt() replaces the file with a copy that has this receiver's default permissions, not the workers'
         # file_mode, so restore the original ones. Do so even after an error or Ctrl-C: if the file was already
-        # replaced, the next run skips it.
+        # replaced, the next run skips it, so its permissions would never be restored.
         path.chmod(mode)

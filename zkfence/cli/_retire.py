@@ -44,11 +44,12 @@ def retire(
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
-    """Delete the marks of finished locks whose names start with PREFIX. Stale writers are still rejected.
+    """Delete the obsolete marks of locks whose names start with PREFIX. Stale writers are still rejected.
 
     The command first stores a floor for PREFIX: the lowest token that a current or future holder of those locks can
-    have. It then deletes their marks below the floor, except those of resources that still have data. This is safe
-    because a resource without a mark rejects any token of those locks that is below the floor.
+    have. The command then deletes each mark that belongs to one of those locks and is below the floor, unless its
+    resource still has data. This is safe because a resource without a mark rejects any token of those locks that is
+    below the floor.
 
     You can interrupt the command, repeat it, and run it while workers are active. It supports PostgreSQL, MySQL, SQLite
     and Redis (but not Redis Cluster).

@@ -126,9 +126,9 @@ class MemoryZooKeeper:
                     ...  # others get the lock, and claim the report
                     report.write(b"late")  # raises StaleToken
 
-        The client detects the loss when the ``expired_unnoticed`` block exits, or earlier if it releases a lock. It
-        also gives up on its own once the server has been silent for too long, so keep the block shorter than about half
-        of the client's session timeout.
+        The client detects the loss when the ``expired_unnoticed`` block exits, or earlier if it releases a lock. The
+        client also treats its locks as lost once the server has been silent for too long, so keep the block shorter
+        than about half of the client's session timeout.
         """
 
         session = self._session(client)

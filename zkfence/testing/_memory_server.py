@@ -216,9 +216,9 @@ class MemoryConnection(asyncio.Protocol):
         self._session.last_seen = asyncio.get_running_loop().time()
         xid, kind = message.unpack(_REQUEST)
         if self._is_muted:
-            # Ignore requests, except for closing the session and releasing a lock (a node deletion). The caller of
-            # those would wait for a response for up to its session timeout, so close the connection instead. The client
-            # then reconnects and learns that its session has expired.
+            # Ignore all requests except those that close the session or release a lock (a node deletion). Ignoring one
+            # of these two would block the client's caller for up to the session timeout, so close the connection
+            # instead. The client then reconnects and learns that its session has expired.
             if kind == _CLOSE or is_deletion(kind, message):
                 self.close()
             return

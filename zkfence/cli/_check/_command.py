@@ -51,8 +51,8 @@ def check(
     Checks that workers on this host can acquire locks with the given settings, and that the store is usable and
     durable. Reports each problem and how to fix it.
 
-    The store is tested by claiming the reserved resource zkfence-health. SQL databases roll that claim back; other
-    stores keep the resource's mark.
+    The store is tested by claiming a reserved resource whose name starts with zkfence-health. SQL databases roll that
+    claim back; other stores keep the resource's mark.
 
     Exit status: 0 if healthy, even with warnings; 1 if a check failed; 2 for invalid arguments.
 

@@ -17,11 +17,11 @@ _WARN_DAYS: Final = 180
 # Warn once more than this fraction of the epochs is used, even if they are estimated to last longer than _WARN_DAYS.
 # The estimate can be too optimistic if locks are created in bursts.
 _WARN_SHARE: Final = 0.9
-# Measure the current rate of epoch use only once this fraction of the epochs is used. The one-second sample delays the
-# check, and while almost all epochs are left, extrapolating a short burst would cause a misleading warning.
+# Measure the current rate of epoch use only once this fraction of the epochs is used. Measuring delays the check by a
+# second, and while almost all epochs are left, extrapolating a short burst would cause a misleading warning.
 _SAMPLE_SHARE: Final = 0.01
-# Use the average rate since the namespace was created only if it is at least this many seconds old. In a younger one,
-# the average is dominated by the initial deployment, when all the locks are created at the same time.
+# Use the average rate over the namespace's lifetime only if the namespace is at least this many seconds old. Before
+# that, the average is dominated by the initial deployment, when all the locks are created at the same time.
 _MIN_AGE: Final = 3600
 _ADVICE: Final = (
     'Follow "Replacing a namespace" in `zkfence docs maintenance`. Give per-entity locks a separate namespace'
@@ -32,7 +32,7 @@ def check_epochs(session: Session, layout: Layout, issued: int, seconds: float) 
     left, share = EPOCHS - 1 - issued, issued / (EPOCHS - 1)
     if left <= 0:
         return Finding("epochs", Status.WRONG, "100% used, so no new lock can be created", _ADVICE)
-    # Each estimate is (epochs used per second, a description of the measured period for the report).
+    # Each entry is (epochs used per second, a description of the measured period for the report).
     rates = []
     with suppress(DeadlinePassed, SessionLost), Driver(session, session.now() + seconds) as driver:
         (first,) = driver.run(read(Exists(layout.epoch)))
@@ -59,8 +59,8 @@ def check_epochs(session: Session, layout: Layout, issued: int, seconds: float) 
 def _openings(epoch: Stat) -> int:
     """Return the number of writes to the ``/epoch`` node, as a measure of how many epochs locks have used.
 
-    That number is the node's version, a signed 32-bit counter that wraps around, so convert it to unsigned. The epoch
-    stored in the node would overstate the usage, because `zkfence epoch raise` can increase it by any amount in one
-    write.
+    That number is the node's version, a signed 32-bit counter that wraps around, so convert it to unsigned. The caller
+    computes a rate from the result. The epoch stored in the node would overstate that rate, because
+    `zkfence epoch raise` can increase it by any amount in one write.
     """
     return epoch.version % 2**32

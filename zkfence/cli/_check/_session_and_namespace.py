@@ -82,7 +82,8 @@ def check_as_worker(
                 yield check_access(session, layout, left() / 2, all_acls=all_acls)
             yield _compare_clocks(client, parent, left)
             # check_epochs() can sleep for a second to measure how fast epochs are used. Run it after the other checks
-            # that query ZooKeeper, because they all share one deadline.
+            # that query ZooKeeper, because all checks share one deadline, and the sleep could make a later one time
+            # out.
             if situation is not None:
                 yield check_epochs(session, layout, situation.issued, left())
             yield _check_versions(client)
@@ -185,9 +186,10 @@ def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[st
 
     The check sends a worker's operations in one transaction that always fails, so nothing is changed. ZooKeeper checks
     the operations in order, and an operation's permissions before its version, so `BadVersion` means that the writes
-    were permitted. The last write expects `_NO_VERSION`, which normally aborts the transaction. If it targets
-    ``/epoch``, however, it could succeed, because that node's version grows with use and can reach any value. The final
-    `Check` therefore expects `_NO_VERSION` of the node that the transaction has just created, which cannot match.
+    were permitted. The last write requires its node to have the version `_NO_VERSION`, so it normally fails and aborts
+    the transaction. A write to ``/epoch`` could succeed, however, because that node's version grows with use and can
+    reach any value. The final `Check` therefore requires the node that the transaction has just created to have that
+    version too. That always fails, because a new node's version starts at 0.
     """
     name = f"zkfence-check-{uuid.uuid4().hex}"
     if exists:

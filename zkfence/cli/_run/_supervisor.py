@@ -210,8 +210,8 @@ class Supervisor:
                 "its background processes or stop them",
                 ", ".join(names),
             )
-        # Return None (lock lost) even if all background processes have exited. They may have exited because the store
-        # rejected their writes, so the command's own status could report success for incomplete work.
+        # If the lock was lost, return None even if all background processes have exited. They may have exited because
+        # the store rejected their writes, so the command's own status could report success for incomplete work.
         if _time_left(held) <= 0:
             return None
         return 128 + signal.SIGTERM if names and is_interrupted() else status

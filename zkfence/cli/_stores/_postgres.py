@@ -114,9 +114,10 @@ def _report_renamed(connection: psycopg.Connection, schema: str, found: StoreRep
     """Report each schema that was once named ``schema`` and was renamed, because it may hold the real marks.
 
     The schema that is named ``schema`` now is either a restored backup, which is fine, or was created empty by an
-    earlier release's ``migrate()``, in which case it lacks the old marks and accepts stale holders. If it has no marks
-    or floors while the renamed schema has some, add the report to ``found.problems``, which fails the check. Otherwise
-    add only a warning: once workers have written marks to the new schema, it looks like a restored backup.
+    earlier release's ``migrate()``, in which case it lacks the old marks and accepts stale holders. If this replacement
+    has no marks or floors while the renamed schema has some, add the report to ``found.problems``, which fails the
+    check. Otherwise add only a warning: a replacement that has marks may be a restored backup, or may have been created
+    empty and then used by workers, and the check cannot tell which.
     """
     from psycopg.errors import InsufficientPrivilege, UndefinedTable
 

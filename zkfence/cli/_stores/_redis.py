@@ -96,11 +96,12 @@ class RedisStore(StoreAdapter):
 
         client, start = receiver._client, f"{receiver.prefix}:{{"
         with suppress(RedisError):
-            # Check only a single server. For a RedisCluster client, fall through and return False (unknown).
+            # The key count below assumes that one server has all the keys. A cluster spreads them over several, so for
+            # a RedisCluster client, fall through and return False (unknown).
             if isinstance(client, Redis):
                 # Count the keys with INFO first, because the workers' Redis user is allowed to run INFO, but usually
-                # not SCAN. A single key must be the mark that the health check's test claim has just written, so the
-                # store has no other marks and SCAN is not needed.
+                # not SCAN. If the database has exactly one key, that key is the mark that the health check's test claim
+                # has just written, so the store has no other marks and SCAN is not needed.
                 database = f"db{client.get_connection_kwargs().get('db', 0)}"
                 if (count := client.info("keyspace").get(database, {}).get("keys", math.inf)) > _MAX_SCANNED_KEYS:
                     return False
