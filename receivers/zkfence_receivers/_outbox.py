@@ -196,8 +196,8 @@ class Outbox:
 
         ``connection`` is the object that a ``transaction()`` of ``resource`` yielded: a driver connection, a Django
         connection or a SQLAlchemy session. Raises `ReceiverError` if that connection is not in a transaction of that
-        resource. A database failure raises a subclass, usually `StoreFailed` or `StoreBusy`. Let the error propagate
-        out of the block, or your other changes could commit without the entry.
+        resource. A database failure raises a subclass of `ReceiverError`, usually `StoreFailed` or `StoreBusy`. Let the
+        error propagate out of the block, or your other changes could commit without the entry.
 
         In an asyncio block, await the result. If you forget to, the block raises `TypeError` and commits nothing.
         """

@@ -11,7 +11,7 @@ from pymysql.cursors import Cursor
 from ._connections import MySQLSession
 from ._errors import is_lock_timeout, is_retryable
 
-# The lock wait of each attempt, in fifteenths of lock_timeout. With the default of 15 seconds, these are seconds.
+# How long each attempt waits for its lock, in units of lock_timeout / 15. By default, that unit is one second.
 _WAITS: Final = (1, 1, 1, 2, 3)
 _SET_WAIT: Final = "SET SESSION lock_wait_timeout = %s, innodb_lock_wait_timeout = %s"
 
@@ -19,10 +19,10 @@ _SET_WAIT: Final = "SET SESSION lock_wait_timeout = %s, innodb_lock_wait_timeout
 def run_with_short_waits(session: MySQLSession, statement: str, *parameters: object) -> Cursor:
     """Run a statement that needs an exclusive lock and commits automatically, such as DDL.
 
-    While the statement waits for an open ``transaction()`` block to end, other workers' requests queue behind it. It
-    can also be part of a deadlock between row locks and metadata locks, which the server cannot detect. Each attempt
-    therefore uses a short lock timeout (`_WAITS`). After a timeout, this function sleeps so that the queued requests
-    can run, and then retries. It raises the driver's error if the last attempt fails too.
+    While the statement waits for an open ``transaction()`` block to end, other workers' requests queue behind it. The
+    statement can also be part of a deadlock between row locks and metadata locks, which the server cannot detect. Each
+    attempt therefore uses a short lock timeout (`_WAITS`). After a timeout, this function sleeps so that the queued
+    requests can run, and then retries. If the last attempt fails too, the driver's error propagates.
     """
     timeout, waits = int(session.run("SELECT @@lock_wait_timeout").fetchall()[0][0]), list(_WAITS)
     while True:

@@ -148,9 +148,10 @@ def _check_table(table: str, existing: Collection[str], column: str) -> str:
     """Return the call of ``zkfence_check_table`` for a table and one key column, which is given as an SQL literal.
 
     ``existing`` has the names of the table's current triggers. It is empty if there are none, and also for exported
-    SQL, which is generated without a connection. The caller then derives the trigger names from the table's name, so it
-    would miss the triggers of a renamed table, which keep their names. In that case the call passes the derived prefix,
-    and the procedure fails if the table's triggers have other names, or another table's triggers have these names.
+    SQL, which is generated without a connection. If it is empty, the trigger names are derived from the table's name
+    (see `_prefix`). Those names are wrong for a table that was renamed, because its triggers keep their old names. So
+    whenever ``existing`` is empty, the call passes the derived prefix, and the procedure fails if this table's triggers
+    have other names, or another table's triggers have the derived names.
     """
     return f"CALL zkfence_check_table({_literal(table)}, {'NULL' if existing else repr(_prefix(table))}, {column})"
 
@@ -215,7 +216,8 @@ def _run(sessions: MySQLSessionPool, statements: Iterable[str]) -> Any:
 def admin_session(sessions: MySQLSessionPool) -> Iterator[MySQLSession]:
     """Borrow a connected session for an administrative operation, and translate database errors.
 
-    Raises ValueError if ``zkfence_check_table`` rejects a table, and otherwise `StoreFailed` with advice on the fix.
+    Raises ValueError if ``zkfence_check_table`` rejects a table. Any other database error becomes `StoreFailed`, with
+    advice on the fix.
     """
     try:
         with sessions.borrow() as session:

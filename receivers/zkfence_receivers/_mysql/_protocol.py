@@ -156,8 +156,8 @@ class MySQLProtocol:
         Returns two lists with one item per request: the marks, and the floors. A floor is ``None`` unless the mark is
         missing and the request's token is below that floor.
 
-        If the block has committed, this rewrites one mark and commits. InnoDB makes a commit visible before it is on
-        disk, and the second commit waits until both are.
+        InnoDB makes a commit visible before it is on disk. So if the block has committed, this method rewrites one mark
+        and commits that change, which waits until the block's earlier commit is on disk too.
 
         ``server`` identifies the server that ran the block. Raises `UnsafeStore` if the connection leads to a different
         server that is read-only, because that may be a replica that has not received the commit yet.
@@ -168,8 +168,8 @@ class MySQLProtocol:
                 not_read_only, _ = writable = session.begin_on_primary()
                 if not all(writable) and session.server != server:
                     raise read_only(block.resource, f"the transaction ran on {server}")
-                # On a read_only server, the mark cannot be rewritten. It need not be: turning read_only on waits for
-                # the commits in progress, so they are already durable.
+                # On a read_only server, only read the marks. Rewriting one to make the block's commit durable is
+                # unnecessary there, because turning read_only on waits for the commits in progress to finish.
                 if not not_read_only:
                     marks = [_await_mark(session, resource) for resource in resources]
                     session.run("ROLLBACK")
@@ -206,9 +206,10 @@ class MySQLProtocol:
     def _floor(self, request: Request) -> Token | None:
         """Return the floor for a read that found no mark, or ``None`` if none is known to apply.
 
-        `floors` returns nothing to a worker that lacks the privilege to read them. If the grant has claimed the
-        resource, a mark did exist, and may have been retired under such a hidden floor. So unless a readable floor is
-        already above the token, this calls `floor_above`, which learns the floor from the trigger that enforces it.
+        `floors` returns nothing if the worker lacks the privilege to read the table of floors. If the grant has claimed
+        the resource, a mark did exist, and may have been retired under a floor that the worker cannot read. So unless a
+        readable floor is already above the token, this calls `floor_above`, which learns the floor from the trigger
+        that enforces it.
         """
         floor = floor_of(floors(self._sessions), request.stamp.lock)
         if request.claimed and request.stamp.token >= (floor or 0):

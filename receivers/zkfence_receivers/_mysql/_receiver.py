@@ -39,8 +39,8 @@ class MySQLReceiver(Receiver):
                 cursor.execute("UPDATE …")          # your own tables
 
     ``database`` is a URL, or a function that opens a PyMySQL or mysqlclient connection, such as ``lambda:
-    pymysql.connect(…)``. It must select the database that contains your tables, where the receiver also stores its own.
-    The password can come from the ``MYSQL_PWD`` environment variable.
+    pymysql.connect(…)``. The URL or function must select the database that contains your tables. The receiver stores
+    its own tables there too. The password can come from the ``MYSQL_PWD`` environment variable.
 
     The receiver opens at most ``max_connections`` connections (10 by default) and reuses them; a request waits up to
     ``lock_timeout`` for one. If you do not set ``max_connections``, the limit rises temporarily, up to 40, while
@@ -56,7 +56,8 @@ class MySQLReceiver(Receiver):
     With ``durability="verify"``, each claim or change checks ``innodb_flush_log_at_trx_commit``, ``sync_binlog`` and
     ``innodb_doublewrite``, and raises `UnsafeStore` if one is unsafe. ``durability="asserted"`` skips these checks.
     With either value, claims and changes raise `UnsafeStore` while ``read_only`` or the global
-    ``transaction_read_only`` is on. With ``read_only``, reads raise it too, because the server may be a replica.
+    ``transaction_read_only`` is on. While ``read_only`` is on, reads raise that error too, because the server may be a
+    replica.
 
     Marks are only as durable as the server: a failover to a lagging replica can lose them. Writes that bypass the
     receiver are not fenced, unless the table is protected (`protect`).
@@ -64,8 +65,8 @@ class MySQLReceiver(Receiver):
     Driver errors propagate only from your own SQL in ``transaction()``. Other database failures raise a
     `ReceiverError`: usually `StoreFailed` if nothing was changed, or `OutcomeUnknown` if that is uncertain. After a
     lost response, the receiver reconnects and looks up the outcome. If ``database`` is a URL, a request to an
-    unreachable server fails after 20 to 25 seconds. If it is a function, set ``read_timeout`` on the connections that
-    it opens, or such a request can hang for hours.
+    unreachable server fails after 20 to 25 seconds. If ``database`` is a function, set ``read_timeout`` on the
+    connections that it opens, or such a request can hang for hours.
     """
 
     def __init__(
@@ -99,9 +100,10 @@ class MySQLReceiver(Receiver):
         """Return the idempotent SQL that creates the receiver's tables.
 
         With ``routines=True``, the script also creates the stored procedures, triggers and additional tables that are
-        needed to call ``zkfence_fence`` from SQL, to `protect` tables and to retire marks. It leaves existing routines
-        unchanged; use `migrate` to upgrade them. That script uses DELIMITER, a command of the ``mysql`` client. To run
-        it through a driver, execute each statement in ``script.split("$$\\n")[1:-1]``.
+        needed to call ``zkfence_fence`` from SQL, to `protect` tables and to retire marks. The script leaves existing
+        routines unchanged; use `migrate` to upgrade them. With ``routines=True``, it uses DELIMITER, which is a command
+        of the ``mysql`` client and not SQL. To run the script through a driver, execute each statement in
+        ``script.split("$$\\n")[1:-1]``.
         """
         if not routines:
             return _tables.MIGRATION
@@ -110,14 +112,14 @@ class MySQLReceiver(Receiver):
     def migrate(self, *, routines: bool = False) -> None:
         """Create the receiver's tables by running the SQL of `migration`. The user needs CREATE on the database.
 
-        ``routines=True`` is an administrator's step, which needs CREATE ROUTINE and the privileges of `protect`. It
-        installs the stored procedures and triggers, and upgrades outdated ones while workers run, preserving the
-        privileges granted on them; see ``zkfence docs mysql``.
+        ``routines=True`` is an administrator's step, which needs CREATE ROUTINE and the privileges that `protect`
+        needs. That step installs the stored procedures and triggers, and upgrades outdated ones while workers run,
+        preserving the privileges granted on them; see ``zkfence docs mysql``.
 
-        The routines run with the privileges of their *definer*, the user who created them. If this user would become
-        the definer but lacks a privilege that the routines need, other users' writes would fail. In that case, an
-        upgrade warns and keeps the outdated routines. A first installation raises `StoreFailed` if the store has marks,
-        and otherwise proceeds with a warning.
+        The routines run with the privileges of their *definer*, the user who created them. If the connected user would
+        become the definer but lacks a privilege that the routines need, other users' writes would fail. In that case,
+        an upgrade warns and keeps the outdated routines. A first installation raises `StoreFailed` if the store has
+        marks, and otherwise proceeds with a warning.
 
         Also raises `StoreFailed` if the table of marks or floors was dropped, because recreating it empty would admit
         stale holders. With ``routines=True``, it raises that error too if the installed routines cannot run because
@@ -143,9 +145,9 @@ class MySQLReceiver(Receiver):
         protected-tables``.
 
         Run ``migrate(routines=True)`` first. The user needs TRIGGER and SELECT on the table. On MariaDB, grant these
-        directly, because the triggers run as this user but without its roles. With binary logging, the user also needs
-        SUPER, unless ``log_bin_trust_function_creators`` is on. Raises ValueError if the table or template is
-        unsuitable, and `StoreFailed` if the database operation fails.
+        privileges to the user and not to a role, because the triggers run as this user but without its roles. With
+        binary logging, the user also needs SUPER, unless ``log_bin_trust_function_creators`` is on. Raises ValueError
+        if the table or template is unsuitable, and `StoreFailed` if the database operation fails.
         """
         _protected_tables.protect(self._sessions, table, resource, audit)
 
@@ -304,8 +306,9 @@ class MySQLHandle(Handle):
     ) -> contextlib.AbstractContextManager[Any]:
         """Run your own SQL in a transaction that locks the resource's mark.
 
-        A newer holder's claim waits for this transaction to finish, or aborts it if the claim goes through another
-        Galera node. The transaction cannot start after such a claim::
+        A newer holder's claim waits for this transaction to finish. In a Galera cluster, a claim on another node aborts
+        the transaction instead. Once a newer holder has claimed the resource, the transaction cannot start. For
+        example::
 
             with handle.transaction() as connection, connection.cursor() as cursor:
                 cursor.execute("UPDATE reports SET body = %s WHERE id = 7", [body])
@@ -316,8 +319,8 @@ class MySQLHandle(Handle):
         Do not end the transaction yourself, because that unlocks the mark. After COMMIT, ROLLBACK or a statement that
         commits implicitly (such as CREATE, ALTER, DROP, TRUNCATE and LOCK TABLES), the server normally rejects the
         block's further writes, and the block raises `TransactionEnded`. If your SQL has committed and your code then
-        raises a zkfence or driver error, `TransactionEnded` replaces that error, so that it is not mistaken for a
-        rollback. Any other exception propagates, with a note about the commit.
+        raises a zkfence or driver error, `TransactionEnded` replaces that error, so that you do not assume that
+        everything was rolled back. Any other exception propagates, with a note about the commit.
 
         If the response to COMMIT is lost, the receiver looks up the outcome, and the block exits normally if it was
         committed. It raises `OutcomeUnknown` if the outcome cannot be determined. If nothing was applied, it raises

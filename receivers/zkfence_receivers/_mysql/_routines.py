@@ -1,10 +1,11 @@
 """The stored procedures: the admission rule for clients in any language, and the guard of protected tables.
 
-The guard, which the triggers of a protected table call, must know whether the current transaction has called
-``zkfence_fence``. A trigger cannot identify its transaction, and a flag in a user variable would still be set in later
-transactions. ``zkfence_fence`` therefore adds ``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the guard
-accepts that entry only while the stored mark still has that hash. A leftover entry thus stops working once a newer
-holder claims the resource.
+The triggers of a protected table call the guard, which must reject changes by stale holders. A trigger cannot identify
+its transaction, so it cannot tell whether that transaction has called ``zkfence_fence``. Instead, ``zkfence_fence``
+adds ``,HEX(resource):SHA2(mark)`` to the session variable ``@zkfence_fenced``, and the guard accepts that entry only
+while the stored mark still has that hash. The entry can outlast its transaction, which is safe: a newer holder's claim
+changes the mark and so invalidates the entry, and the guard locks the mark, so no claim can succeed between the guard's
+check and the COMMIT.
 
 Resource names are compared as bytes. The SQL must contain no backslashes, whose meaning depends on ``sql_mode``, and no
 colon before a word, which Alembic would parse as a parameter. When you change a definition, increment its
@@ -184,8 +185,8 @@ BEGIN
 END"""
 
 # Logs each call of ``zkfence_bypass``, which lets a transaction change protected tables without a fence. The FULLTEXT
-# index exists only for the ``zkfence_guard`` of zkfence 0.3.0, which searches it and stays in a database until the
-# routines are upgraded. The current guard searches the table in `_WORDS` instead.
+# index exists only for the ``zkfence_guard`` of zkfence 0.3.0, which searches this table. That old guard stays
+# installed until the routines are upgraded. The current guard searches zkfence_bypass_words (`_WORDS`) instead.
 _BYPASSES: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     id      varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
@@ -194,10 +195,10 @@ CREATE TABLE IF NOT EXISTS zkfence_bypasses (
     FULLTEXT (id)
 ) ENGINE = InnoDB"""
 
-# A bypass must end with its transaction. ``zkfence_bypass`` inserts a random word here, and the guard honors the bypass
-# only while that row is uncommitted. InnoDB updates a FULLTEXT index only on COMMIT, so the row is uncommitted if a
-# plain query finds it and a full-text search does not. This indirect test is needed because no other state ends with
-# the transaction on both MariaDB and MySQL.
+# A bypass must end with its transaction. ``zkfence_bypass`` inserts a random word here, and stores it in the session
+# variable ``@zkfence_bypass``. The guard honors the bypass only while that word's row is uncommitted. InnoDB updates a
+# FULLTEXT index only on COMMIT, so the row is uncommitted if a plain query finds it and a full-text search does not.
+# This indirect test is needed because no other state ends with the transaction on both MariaDB and MySQL.
 _WORDS: Final = """\
 CREATE TABLE IF NOT EXISTS zkfence_bypass_words (
     id varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
@@ -268,8 +269,8 @@ END"""
 
 # Checks a table before its triggers are created or dropped. This is a stored procedure, so that exported SQL runs the
 # checks too. ``prefix`` is the expected prefix of the trigger names, or NULL to accept any. ``key_column`` is a column
-# of the resource template, or empty if the resource has a fixed name. It is NULL when a protection is removed, which
-# skips the checks of the engine and the column.
+# of the resource template, or empty if the resource has a fixed name. ``key_column`` is NULL when a protection is
+# removed, which skips the checks of the engine and the column.
 _CHECK_TABLE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_table(
     target VARCHAR(64) CHARACTER SET utf8mb4, prefix VARBINARY(64), key_column VARCHAR(64) CHARACTER SET utf8mb4

@@ -85,10 +85,10 @@ class MySQLSettings:
     def writable(self) -> tuple[str, str]:
         """Two SQL conditions: ``read_only`` is off, and the global ``transaction_read_only`` is off.
 
-        Operators turn on ``transaction_read_only`` to stop writes during maintenance; the code calls such a server
-        *frozen*. The server would not reliably reject the receiver's writes under either setting, so the receiver
-        checks both itself: ``read_only`` does not apply to administrators' accounts, and ``transaction_read_only`` is
-        only a default, which the receiver's START TRANSACTION READ WRITE overrides.
+        Operators turn on ``transaction_read_only`` to stop writes during maintenance; names and messages in this
+        package refer to such a server as *frozen*. The server would not reliably reject the receiver's writes under
+        either setting, so the receiver checks both itself: ``read_only`` does not apply to administrators' accounts,
+        and ``transaction_read_only`` is only a default, which the receiver's START TRANSACTION READ WRITE overrides.
         """
         return _NOT_READ_ONLY, f"NOT @@global.{self._freeze}"
 
@@ -140,8 +140,9 @@ class MySQLSettings:
     def check_server(self, resource: str, row: Sequence[object], *, lookup: bool = False) -> int:
         """Raise `UnsafeStore` if the server is read-only or not durable. Return the maximum size of a value in bytes.
 
-        ``lookup`` means that the caller is checking whether an earlier transaction has committed. It skips the check of
-        the global ``transaction_read_only``, so that the outcome can still be determined during maintenance.
+        ``row`` has the values of `columns`. ``lookup`` means that the caller is checking whether an earlier transaction
+        has committed. The global ``transaction_read_only`` is then not checked, so that the transaction's outcome can
+        still be determined during maintenance.
         """
         packet, is_read_only, is_frozen, *rest = map(text_of, row)
         if is_read_only not in _OFF:

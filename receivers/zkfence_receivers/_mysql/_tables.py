@@ -64,8 +64,9 @@ REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
 # Runs after `TAKE_OVER` or `REPLACE_MARK`, and fails unless that statement changed a row and the server is writable and
 # durable ({2}). The parameter is the SQL that takes the resource's named lock, which must succeed too.
 #
-# It also fails if foreign key checks are off. The trigger that enforces floors could then mistake the session for one
-# that loads a dump, and would not have checked the mark that `TAKE_OVER` inserted.
+# It also fails if foreign key checks are off. The insert trigger that enforces floors skips its check while a dump is
+# being loaded, and recognizes a load partly by that setting (see `_floors._TRIGGERS`). With foreign key checks off, the
+# mark that `TAKE_OVER` inserted may therefore not have been compared with the floor.
 #
 # The subquery reads nothing: as in `LOCK`, its index hint fails if the table has lost its primary key.
 CONFIRM: Final = """SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE),

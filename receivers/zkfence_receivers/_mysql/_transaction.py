@@ -86,8 +86,8 @@ class TransactionRunner:
             try:
                 yield one
             except Exception as error:
-                # If the server is read-only or not durable, make the ORM discard this connection. Otherwise its pool
-                # would keep reusing it, even after a switchover has moved the address to a new primary.
+                # If the server is read-only or not durable, make the ORM discard this connection. Otherwise the ORM's
+                # pool would keep reusing it, and it would stay on the old server after a switchover to a new primary.
                 joined.lost |= is_unusable_server(error)
                 raise
 

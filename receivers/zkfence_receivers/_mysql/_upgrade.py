@@ -1,9 +1,9 @@
 """Installs and upgrades the routines and the receiver's triggers, and detects lost tables.
 
 Each definition has a version N, written as ``zkfence_vN`` in a procedure's COMMENT or as the label of a trigger's body.
-A definition without one has version 1, and is unchanged since zkfence 0.3.0. Increment N with every change, because
-`install` replaces only definitions whose installed version is lower. It replaces them one at a time while workers run,
-so each routine must be safe with any version of the others.
+A definition without ``zkfence_vN`` has version 1, and is unchanged since zkfence 0.3.0. Increment N with every change,
+because `install` replaces only definitions whose installed version is lower. It replaces them one at a time while
+workers run, so each routine must be safe with any version of the others.
 """
 
 from __future__ import annotations
@@ -35,14 +35,15 @@ _GRANTS: Final = """
 SELECT user, host, proc_priv FROM mysql.procs_priv WHERE db = DATABASE() AND routine_name = %s
     AND routine_type = 'PROCEDURE' AND proc_priv <> '' AND @@automatic_sp_privileges"""
 _MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
-# Maps a table or routine (the *witness*) to a table that the migration creates before it. If the witness exists and the
-# table does not, no migration, even an interrupted one, can be the cause. Either the table was dropped, or the load of
-# a dump stopped early: a dump creates the tables in name order, each followed by its rows and triggers.
+# Maps a table or routine (the *witness*) to a required table, which the migration creates before the witness. So not
+# even an interrupted migration can leave the witness without its required table. If that table is missing, either it
+# was dropped, or the load of a dump stopped early: a dump creates the tables in name order, each followed by its rows
+# and triggers.
 _REQUIRES: Final = {
     **{f"zkfence_{each}": "zkfence_resources" for each in ("resets", "outbox", "floors", "bypasses", "fence")},
     "zkfence_check_floor": "zkfence_floors",
-    # In a dump, zkfence_resources comes between these two tables, so this entry detects a load that stopped partway
-    # through the marks.
+    # In a dump, zkfence_resources comes between these two tables, so a load that stopped partway through the marks has
+    # created zkfence_bypass_words but not zkfence_retirements.
     "zkfence_bypass_words": "zkfence_retirements",
 }
 _UNSUITABLE: Final = """
@@ -51,7 +52,7 @@ WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|
     DATABASE() AND (engine <> 'InnoDB' OR table_type = 'SYSTEM VERSIONED' AND table_name = 'zkfence_resources')"""
 # Finds floor triggers that are on a table other than zkfence_resources. That happens if zkfence_resources is renamed,
 # because triggers move with their table. `install` looks for triggers only by name, so it would consider them
-# installed, and leave a new zkfence_resources without any.
+# installed, and a new zkfence_resources would get no triggers.
 _MISPLACED: Final = """
 SELECT HEX(event_object_table) FROM information_schema.triggers WHERE trigger_schema = DATABASE()
     AND trigger_name REGEXP '^zkfence_floor_(insert|update|delete)$' AND event_object_table <> 'zkfence_resources'"""
@@ -72,7 +73,8 @@ def outdated(session: MySQLSession) -> list[str]:
 def check_tables(session: MySQLSession) -> None:
     """Raise `StoreFailed` if the table of marks, floors or retirements was lost, or the table of marks was renamed.
 
-    A migration must not recreate such a table, because an empty one would admit stale holders.
+    A migration must not recreate the table of marks or floors, because an empty one would admit stale holders. A
+    missing table of retirements can mean that only some of the marks were loaded from a dump (see `_REQUIRES`).
     """
     installed = _installed(session)
     guards = {name: "zkfence_resources" for name in installed if re.match("zkfence_[0-9a-f]{16}_", name)}
@@ -103,13 +105,14 @@ def check_storage(session: MySQLSession) -> None:
 def may_install(session: MySQLSession) -> bool:
     """Return whether `install` should run. May close the session.
 
-    `install` makes this user the definer of the routines that it creates. If the user lacks a privilege that a definer
-    needs (see `_definers`), the writes of other users would then fail.
+    `install` makes the session's user the definer of the routines that it creates. If the user lacks a privilege that a
+    definer needs (see `_definers`), the writes of other users would then fail.
 
     If such a user attempts an upgrade, this function warns and returns false, because the outdated routines still work.
     For a first installation in a store that has marks, or whose marks this user cannot read, it raises `StoreFailed`.
-    In an unused store, it warns and returns true, because the workers may connect as this same user, or an
-    administrator may grant the privileges once the tables exist.
+    For a first installation in a store without marks, it warns and returns true: the workers may connect as this same
+    user, whose own writes can still succeed (see `_definers`), or an administrator may grant the privileges once the
+    tables exist.
 
     The privileges are not checked if there is nothing to install, or if this user is the definer already, because
     `install` then makes nothing worse.
@@ -155,12 +158,12 @@ def install(session: MySQLSession) -> None:
 
 
 def _replace(session: MySQLSession, kind: str, name: str, statement: str, version: int | None) -> None:
-    """Replace a routine or trigger on MySQL, which has no CREATE OR REPLACE for them, and must drop it first.
+    """Replace a routine or trigger on MySQL, by dropping and recreating it. MySQL has no CREATE OR REPLACE for them.
 
-    Before the DROP, this creates the new definition under the name ``NAME_spare``, and it drops that copy last, so the
-    copy remains if the upgrade is interrupted. A trigger's copy fires in place of the dropped trigger. A routine's copy
-    is never called; it only preserves the grants that DROP revokes. Calls of the routine therefore fail until it is
-    created again.
+    Before the DROP, this function creates a copy of the new definition under the name ``NAME_spare``. The copy is
+    dropped last, so it remains if the upgrade is interrupted. A trigger's copy fires in place of the dropped trigger. A
+    routine's copy is never called; it only preserves the grants that DROP revokes. Calls of the routine therefore fail
+    between the DROP and the CREATE that follows.
 
     ``version`` is the installed version, or ``None`` if an interrupted upgrade has left only the copy.
     """
@@ -204,7 +207,8 @@ def _version(definition: str) -> int:
 def _probe(session: MySQLSession, table: str) -> int:
     """Return the error number of reading ``table``, or 0.
 
-    The catalog omits tables that the user may not access, so it cannot show whether a table is missing.
+    This reads the table instead of querying ``information_schema``. That catalog omits tables that the user may not
+    access, so they would look missing.
     """
     try:
         session.run(f"SELECT 1 FROM {{0}}.{table} LIMIT 0")  # noqa: S608

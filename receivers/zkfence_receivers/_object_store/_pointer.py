@@ -177,8 +177,8 @@ class Keys:
         """Return ``body`` with its key moved to this receiver's prefix, or ``None`` if it is not this resource's body.
 
         A pointer contains the full key of its body. If the objects were copied from another prefix, the copied pointer
-        still names the body under the original prefix. Another receiver may still be using that prefix, so this one
-        must read and delete only its own copy.
+        still names the body under the original prefix. Another receiver may still be using that prefix, so this
+        receiver must read and delete only the copy under its own prefix.
         """
         after_prefix = self.bodies[self.bodies.rindex("/.zkfence/") :] + body.version
         if VERSION.fullmatch(body.version) and body.key.endswith(after_prefix):

@@ -4,11 +4,11 @@
 - ``_protocol``: executes one request, without I/O.
 - ``_steps``: the operations that the protocol requests from a connection.
 - ``_connections``, ``_connections_async``: run those steps; pooling, reconnects and forks.
-- ``_sessions``: ties a connection to one block, and detects read-only connections.
+- ``_sessions``: ties a connection to one ``transaction()`` block, and detects read-only connections.
 - ``_row_lock``: locks the mark's row and terminates stalled transactions.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
 - ``_orm_connection``, ``_orm_connection_async``: run a block on a SQLAlchemy or Django connection.
-- ``_psycopg2``, ``_asyncpg``, ``_drivers``: execute steps on those drivers, and read their state and errors.
+- ``_psycopg2``, ``_asyncpg``: execute steps on those drivers. ``_drivers``: reads their state and errors.
 - ``_schema``: tables and SQL statements.
 - ``_routines``: ``fence()`` and the other functions that run in the server.
 - ``_protected_tables``: creates, removes and lists the triggers of protected tables.

@@ -58,8 +58,9 @@ class Asyncpg:
         unconfirmed = []
 
         # If the wait for a synchronous standby is cancelled, the server only warns, and reports the COMMIT as
-        # successful, although a failover could still lose it. Collect that warning and raise `ConnectionLost` below, so
-        # that the outcome is looked up. `detect_disconnect` does the same for psycopg.
+        # successful, although a failover could still lose the transaction. Collect that warning and raise
+        # `ConnectionLost` below, so that the outcome is looked up. `_connections.detect_disconnect` does the same for
+        # psycopg.
         def on_notice(connection: object, notice: Any) -> None:
             if notice.server_source_function == "SyncRepWaitForLSN":
                 unconfirmed.append(notice.message)
@@ -117,8 +118,9 @@ class Asyncpg:
         """Execute a statement through asyncpg's private API.
 
         The statement is unnamed, because behind a transaction pooler a named one may not exist on the next
-        transaction's server connection. It also bypasses any type codecs that the user has registered, which could
-        change the values. asyncpg's public methods can do neither without an additional round trip for every execution.
+        transaction's server connection. This method also bypasses any type codecs that the user has registered, because
+        they could change the values. With asyncpg's public methods, using an unnamed statement or bypassing the codecs
+        costs an additional round trip for every execution.
         """
         query = query_of(statement, lambda number, value: f"${number}::{'bytea' if type(value) is bytes else 'text'}")
         connection, known = self._connection, _described.setdefault(self._connection, {})
