@@ -239,6 +239,25 @@ def test_job_blocked_by_mark_deletion_is_checked_against_floor(db, level):
             job.result()
 
 
+@pytest.mark.parametrize("db", ["postgres"], indirect=True)
+def test_mark_is_kept_if_data_is_written_after_the_snapshot_of_its_deletion(db):
+    handle = db.store.claim("r", stamp(4))
+    with ThreadPoolExecutor(1) as executor, db.connect() as pausing:
+        # The trigger pauses the DELETE after it has taken its snapshot, and before it locks any row.
+        db.bench.sql(
+            "CREATE TABLE {}.gate (); CREATE FUNCTION {}.pause() RETURNS trigger LANGUAGE plpgsql AS "
+            "$$ BEGIN LOCK {}.gate; RETURN NULL; END $$; "
+            "CREATE TRIGGER pause BEFORE DELETE ON {}.marks EXECUTE FUNCTION {}.pause()"
+        )
+        pausing.execute(db.bench.qualify("LOCK {}.gate"))
+        retired = executor.submit(retire, db.bench.open())
+        assert wait_until(db.bench.waiting, timeout=60.0)
+        handle.write(b"kept")
+        pausing.commit()
+        assert retired.result() == 0
+    assert db.store.claim("r", stamp(5)).read() == b"kept"
+
+
 @servers
 def test_lost_commit_outcome_is_unknown_if_mark_was_retired(db):
     with Proxy(db.bench.server.port) as proxy:

@@ -127,8 +127,9 @@ def assert_creates_no_mark(bench: Bench, store: PostgresReceiver, resource: str,
         "DROP TRIGGER check_floor ON {}.marks",
         "DROP FUNCTION {}.check_floor CASCADE",
         "ALTER TABLE {}.marks DISABLE TRIGGER ALL",
+        "ALTER TABLE {}.marks ENABLE REPLICA TRIGGER check_floor",
     ],
-    ids=["rebuilt", "dropped", "dropped-function", "disabled"],
+    ids=["rebuilt", "dropped", "dropped-function", "disabled", "replica-only"],
 )
 def test_no_mark_is_created_until_triggers_are_restored(bench: Bench, change: str) -> None:
     store = bench.open()

@@ -93,6 +93,16 @@ def test_change_to_large_keys_is_atomic(client, foreign):
     assert other.call("change", 2, msgpack([0, commands]), keys=keys) == [b"admitted", b"\x93\x01\xc2\x01"]
 
 
+def test_unexpected_failure_after_commands_without_undo_log_is_reported_as_half_done(client, foreign):
+    other, keys = foreign(7), ["logged", "unlogged", "missing"]
+    other.call("claim", mode="write")
+    commands = [["INCR", "logged"], ["INCR", "unlogged"], ["LSET", "missing", "0", "x"]]
+    plan = [[], [3], 1, [[[3], [3]]]]  # wrongly predicts that only the first command can fail; key 3 is "logged"
+    with pytest.raises(AssertionError, match="HALFDONE"):
+        other.call("change", 1, msgpack([1000, commands, *plan]), keys=keys)
+    assert client.get("unlogged") == b"1"
+
+
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
 def test_documented_javascript_encoder_matches():
     [expression] = re.findall(r"^encodeURIComponent.*\n.*", PAGE, re.MULTILINE)

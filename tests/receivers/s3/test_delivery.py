@@ -196,6 +196,19 @@ def test_timed_out_write_raises_outcome_unknown_and_keeps_body_object(moto: Buck
     assert moto.store.apply_stamped("r", b"new", caught.value.stamp).duplicate
 
 
+def test_timed_out_write_stays_unknown_if_its_retry_is_denied(moto: Bucket, wire: Wire) -> None:
+    moto.store.apply_stamped("r", b"old", stamp(7))
+    late: list[AWSPreparedRequest] = []
+    attempts = (
+        lambda request: late.append(request) or time_out(request),
+        lambda _: error_response(403, "AccessDenied"),
+    )
+    with wire.intercept("PutObject", POINTER, *attempts), pytest.raises(OutcomeUnknown):
+        moto.store.apply_stamped("r", b"new", stamp(8))
+    assert wire.send(late[0]).status_code == 200  # the delayed request finally arrives
+    assert moto.data() == b"new"
+
+
 def test_retry_after_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     zero_timeout = moto.receiver(durability="asserted", timeout=0)
