@@ -71,10 +71,10 @@ from ._shared_epoch import may_share, open_shared, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
-# `_swap` counts this session's transactions in flight as the version that it predicts for /epoch minus the version that
-# it has read. An outdated prediction normally gives a negative difference, but versions wrap around, so a very old one
-# can give a positive difference. `_swap` therefore ignores the prediction if the difference is at least this limit,
-# which is too large to be a real count.
+# The highest plausible number of this session's writes to /epoch that are still in flight. Each write adds 1 to that
+# node's version, so `_swap` counts them as the version that it expects after them minus the version that it has read.
+# An outdated expectation normally gives a negative difference, but versions wrap around, so a very old one can give a
+# large positive difference. `_swap` therefore also ignores a difference at or above this limit.
 _MAX_PENDING: Final = 2**20
 
 

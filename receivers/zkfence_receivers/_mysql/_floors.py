@@ -59,11 +59,16 @@ BEGIN
         SET mark = REPLACE(mark, CONCAT('"written":', 'null'), CONCAT('"written":"', lowest - 1, '"'));
     END IF;
 END"""
-# Both triggers pass a resource's first mark to zkfence_check_floor, which rejects a token below the floor. If the
-# mark's "written" token is null, the procedure also sets it to the floor minus 1. A claim inserts a row without a
-# mark and then updates it, so the update trigger checks the claim. The only request that inserts a row with a mark is a
-# transaction() block (`_tables.TAKE_OVER`). That mark already has a "written" token and needs no change, so the insert
-# trigger, which runs AFTER INSERT and cannot change the row, passes the procedure a copy.
+# Both triggers pass a resource's first mark to zkfence_check_floor, which rejects a token below the floor.
+#
+# The procedure may also change the mark's "written" field, the token of the last write, below which readers are
+# rejected. An earlier mark may have recorded a write and then been retired, so the procedure replaces a null "written"
+# with the highest token that such a write can have had: the floor minus 1.
+#
+# A claim inserts a row without a mark and then stores the mark with an UPDATE, so the update trigger checks claims. The
+# only request that inserts a row with a mark is a transaction() block (`_tables.TAKE_OVER`). The insert trigger runs
+# AFTER INSERT and cannot change the row, so it passes the procedure a copy. That is enough, because a block's mark
+# already has a "written" token.
 #
 # The insert trigger must not reject the load of a dump. A dump restores the floors before the marks, and marks that
 # were not retired can be below a floor. The trigger therefore skips its check in a session that has run mysqldump's

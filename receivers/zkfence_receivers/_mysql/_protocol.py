@@ -151,13 +151,15 @@ class MySQLProtocol:
             ) from error.error
 
     def read_outcome(self, block: TransactionBlock, server: str) -> tuple[list[Mark | None], list[Token | None]]:
-        """Wait for the block's transaction to end, and read the marks, which show whether it committed.
+        """Wait for the block's transaction to end, and return what `TransactionBlock.resolve` needs to judge it.
 
-        Returns two lists with one item per request: the marks, and the floors. A floor is ``None`` unless the mark is
-        missing and the request's token is below that floor.
+        Returns two lists with one item per request: the marks, and the floors. A block records its requests in the
+        marks as part of its transaction, so a mark that records one of them proves that the block committed. A missing
+        mark normally proves the opposite, but if the request's token is below the floor, the mark may have been
+        committed and then retired. The second list has the floor in that case, and otherwise ``None``.
 
-        InnoDB makes a commit visible before it is on disk. So if the block has committed, this method rewrites one mark
-        and commits that change, which waits until the block's earlier commit is on disk too.
+        InnoDB makes a commit visible before it is on disk. So if a mark records the block and the server is not
+        ``read_only``, this method rewrites that mark and commits, which waits until the block's commit is on disk too.
 
         ``server`` identifies the server that ran the block. Raises `UnsafeStore` if the connection leads to a different
         server that is read-only, because that may be a replica that has not received the commit yet.

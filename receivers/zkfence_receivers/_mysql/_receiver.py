@@ -43,10 +43,13 @@ class MySQLReceiver(Receiver):
     its own tables there too. The password can come from the ``MYSQL_PWD`` environment variable.
 
     The receiver opens at most ``max_connections`` connections (10 by default) and reuses them; a request waits up to
-    ``lock_timeout`` for one. If you do not set ``max_connections``, the limit rises temporarily, up to 40, while
-    requests wait and no open ``transaction()`` block is running SQL. This avoids a deadlock in which the waiting
-    requests occupy the threads that those blocks need to finish. A request made inside a ``transaction()`` block never
-    waits for a connection, so it may exceed the limit. A forked child opens its own connections.
+    ``lock_timeout`` for one. A request made inside a ``transaction()`` block never waits, because that block may hold
+    the last connection, so it may exceed the limit. A forked child opens its own connections.
+
+    A framework such as FastAPI can open a block in a dependency, and then needs a free thread of its pool to continue
+    the block. If all those threads are waiting for connections, no block can finish and release one. To avoid this
+    deadlock, the default limit rises temporarily, up to 40, while requests wait and no open block is running SQL. A
+    limit that you set never rises.
 
     Each claim or change is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates
     a transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout`` for a locked row and then

@@ -47,7 +47,8 @@ class PostgresReceiver(Receiver):
     With a connection string, the receiver opens up to ``max_connections`` connections and reuses them. Further requests
     wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. If you do not set ``max_connections``, the limit is
     10. This default limit rises temporarily, up to 40, while requests wait and no open ``transaction()`` block is
-    running a statement, because the waiting requests may occupy the threads that those blocks need to finish.
+    running a statement. That avoids a deadlock in frameworks such as FastAPI, which need a free thread of their pool to
+    continue an open block, while the waiting requests may occupy all those threads.
 
     To follow a switchover to another server, the receiver replaces each connection that it opened once the connection
     is five minutes old or turns out to be read-only. On the connections that it opened, it also undoes a block's
