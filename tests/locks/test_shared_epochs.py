@@ -121,6 +121,25 @@ def test_lock_is_not_opened_in_shared_epoch_after_repair_has_begun(zk, other_zk,
     assert token(zk, "a").epoch > 100
 
 
+def test_lock_is_not_reopened_while_another_client_holds_it_in_a_shared_epoch(
+    zk, other_zk, zkfence_namespace, token, faults
+):
+    """The other client does not write ``/epoch``, so only the version of the lock's node reveals the race."""
+    path = f"{zkfence_namespace}/locks/a"
+    zk.delete(f"{path}/{token(zk, 'a').epoch}")
+    lose_race_for_epoch(other_zk, zkfence_namespace)
+    lock, rival = (FencedLock(client, "a", namespace=zkfence_namespace) for client in (zk, other_zk))
+    held = []
+    before_transaction(
+        faults,
+        lambda operation: isinstance(operation, SetData) and operation.path == path,
+        lambda: held.append(rival.acquire(timeout=60)),
+    )
+    assert lock.try_acquire() is None
+    held[0].release()
+    assert token(zk, "a") > held[0].token
+
+
 def test_delayed_increment_does_not_lower_epoch_of_adopted_namespace(zk, other_zk, zkfence_namespace, token, faults):
     """``/epoch`` has version 0 in both namespaces, so only the version of the namespace node distinguishes them."""
     epoch_path = f"{zkfence_namespace}/epoch"

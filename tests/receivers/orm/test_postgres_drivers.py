@@ -199,11 +199,12 @@ def test_outcome_of_first_job_is_looked_up_in_the_orms_database(db, proxy, open_
 
 
 @on(Asyncpg, Psycopg2, databases=[Private], marks=())
-def test_cancelled_wait_for_standby_is_repeated(db, orm):
-    handle = orm.claim()
+@pytest.mark.parametrize("claimed", [True, False])  # without a claim, the ORM's driver also looks up the outcome
+def test_cancelled_wait_for_standby_is_repeated(db, orm, claimed):
+    handle = orm.claim() if claimed else None
 
     def block():
-        with orm.block(handle):
+        with orm.block(handle) if claimed else orm.job({"r": Grant(7)}):
             orm.add(2)
 
     with ThreadPoolExecutor() as pool:
