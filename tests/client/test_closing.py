@@ -16,6 +16,7 @@ import zkfence
 from tests.tools.waiting import TIMEOUT, eventually, eventually_raises, time_limit
 from zkfence import NotConnected
 from zkfence._client import _client
+from zkfence._session._heartbeat import Heartbeat
 from zkfence.testing import LocalEnsemble
 
 Connect = Callable[..., zkfence.Client]
@@ -33,6 +34,25 @@ def thread_of(client: zkfence.Client) -> threading.Thread:
     thread = client._connection._connection_routine
     assert thread is not None
     return thread
+
+
+def test_no_thread_outlives_a_client_that_has_held_a_lock(
+    zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A thread that is still running when uWSGI forks can hold the GIL, which hangs the workers."""
+
+    def exit_slowly(heartbeat: Heartbeat, run: Callable[[Heartbeat], None] = Heartbeat._run) -> None:
+        threads.append(threading.current_thread())
+        run(heartbeat)
+        time.sleep(0.1)
+
+    threads: list[threading.Thread] = []
+    monkeypatch.setattr(Heartbeat, "_run", exit_slowly)
+    monkeypatch.setattr(_client, "_LAST_THREADS_TIMEOUT", TIMEOUT)
+    with zkfence.connect(zkfence_ensemble.hosts, namespace=zkfence_namespace, session_timeout=30) as zk:
+        zkfence.FencedLock(zk, "a").acquire(timeout=TIMEOUT).release()
+        eventually(lambda: threads, "the heartbeat has started")
+    assert not any(thread.is_alive() for thread in threads)
 
 
 def test_stop_closes_session_on_server(

@@ -44,6 +44,7 @@ _log: Final = get_logger()
 
 _GRACE: Final = 2.0  # seconds to wait for the server to confirm that the session is closed
 _THREAD_EXIT_TIMEOUT: Final = 1.0  # additional seconds to wait for the connection thread to exit
+_LAST_THREADS_TIMEOUT: Final = 0.25  # seconds; short, because a thread may be running a slow callback
 _GRACE_AT_EXIT: Final = 1.0  # total seconds to wait for all clients to close at process exit
 
 # For these requests, kazoo creates an internal result whose callback completes the user's result.
@@ -243,6 +244,9 @@ class Client(KazooClient):
         locks then remain until the session expires.
         """
         self._shut_down(_GRACE)
+        # uWSGI forks without holding the GIL. If a thread that is still exiting, such as the heartbeat, holds it at
+        # that moment, the workers hang. So leave no thread behind in an application that uses a client at import.
+        self.handler.join_threads(_LAST_THREADS_TIMEOUT)
 
     def close(self) -> None:
         """Free the resources of a stopped client, and wait up to a second for queued log records."""

@@ -9,6 +9,7 @@ import socket
 import ssl
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
@@ -38,6 +39,19 @@ class Handler(SequentialThreadingHandler):
         self.shutdown: Final = ShutdownDeadline()
         self.tls = tls
         self._expected: dict[tuple[str, int], tuple[str, float]] = {}
+        self._spawned: set[weakref.ref[threading.Thread]] = set()  # unlike a WeakSet, this can be copied atomically
+
+    def spawn(self, func: Callable[..., object], *args: Any, **kwargs: Any) -> threading.Thread:
+        thread: threading.Thread = super().spawn(func, *args, **kwargs)
+        self._spawned.add(weakref.ref(thread, self._spawned.discard))
+        return thread
+
+    def join_threads(self, timeout: float) -> None:
+        """Wait at most ``timeout`` seconds in all for the threads from `spawn` to exit, except for the calling one."""
+        deadline = time.monotonic() + timeout
+        for reference in self._spawned.copy():
+            if (thread := reference()) is not None and thread is not threading.current_thread():
+                thread.join(max(deadline - time.monotonic(), 0))
 
     def async_result(self) -> Result:
         return Result(self)
