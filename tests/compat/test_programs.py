@@ -112,3 +112,13 @@ def test_orm_drivers_and_retryable_error(run: Run, dsn: str) -> None:
 @pytest.mark.usefixtures("configured")
 def test_redis_scripts_and_pipelines(run: Run, zkfence_redis: LocalRedis) -> None:
     assert run(sys.executable, "stock.py", zkfence_redis.url) == "[1] [1] 17\nStaleToken north b'10'\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_redis_changes_under_several_locks(run: Run, zkfence_redis: LocalRedis) -> None:
+    assert run(sys.executable, "transfers.py", zkfence_redis.url) == "[10, 20] 23\nsouth [b'7', b'23']\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_block_left_in_another_thread(run: Run, dsn: str) -> None:
+    assert run(sys.executable, "sales.py", dsn) == "[(7,)]\n"
