@@ -201,7 +201,11 @@ async def turn_of(stamps: Stamps) -> AsyncIterator[None]:
     queue = _queues.setdefault(stamps, WeakKeyDictionary()).setdefault(asyncio.get_running_loop(), asyncio.Lock())
     async with queue:
         delay = _MIN_POLL_DELAY
-        while not (turn := stamps.turn).acquire(blocking=False):
+        while True:
+            if (turn := stamps.turn).acquire(blocking=False):
+                if stamps._block.thread is None:
+                    break
+                turn.release()  # a thread has a block open, and take() would block the event loop until it ends
             await asyncio.sleep(delay)
             delay = min(2 * delay, _MAX_POLL_DELAY)
         try:

@@ -141,6 +141,8 @@ class Claims:
         with ExitStack() as stack:
             for resource in sorted(self._stamps):
                 stack.enter_context(self._stamps[resource].turn)
+                # An SQL block on this resource may still need the next resource's lock, so wait before taking that.
+                self._stamps[resource]._wait_for_block()
             self._time_others(stack)
             yield
 

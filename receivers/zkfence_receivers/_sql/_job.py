@@ -5,7 +5,7 @@ that order.
 
 1. `Job.of` validates the arguments. If the user passed an ORM's session, `_orm.orm_block` wraps the remaining steps,
    which then run on the session's connection (`Joined`).
-2. For each resource, `Job.run` acquires the in-process lock that keeps the grant's requests in order (`Stamps.turn`).
+2. For each resource, `Job.run` waits for the grant's current request, and makes later ones wait (`BlockHold`).
    It then checks that the grant is not lost or released, and creates a `BlockRequest` with the next request number.
 3. The receiver waits for a slot of its `ConnectionLimit` and takes a connection (``PostgresReceiver._block``,
    ``TransactionRunner.run``). A block on an ORM's connection needs neither.
@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import math
 import os
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import (
@@ -41,7 +42,7 @@ from .._receiver_async import diagnosing as async_diagnosing
 from .._receiver_async import turn_of
 from .._request_events import timed_request
 from ..words import Action, Claimant, Stamp, Stamps, check_name
-from ..words._stamp_counter import stamps_at, take_over_turns
+from ..words._stamp_counter import BlockHold, stamps_at
 from ._after_commit import note_interrupted_commit
 from ._lost_responses import BlockRequest
 
@@ -117,21 +118,24 @@ class Job:
         another process may be numbering requests from the same stamp, because two different blocks could then have the
         same op, and the second would be mistaken for a retry of the first.
         """
-        first, *others = self._stamps.values()
-        with first.turn, ExitStack() as stack:  # unlike ExitStack, a plain "with" is signal-safe
-            for stamps in others:
-                stack.enter_context(stamps.turn)
-            stack.callback(take_over_turns, self._stamps.values())
-            requests = self._requests(stack, deduplicate)
-            with diagnosing(self._grants):
-                connection = stack.enter_context(block(requests, *extra))
-            self._note_claim()
-            yield connection
+        hold = BlockHold(threading.get_ident())
+        with hold.lock:  # not in the ExitStack, whose Python code a signal handler could interrupt
             try:
-                stack.close()
-            except BaseException as error:
-                note_interrupted_commit(error, self.resource)
-                raise
+                with ExitStack() as stack:
+                    for stamps in self._stamps.values():
+                        stamps._hold_for(hold, stack)
+                    requests = self._requests(stack, deduplicate)
+                    with diagnosing(self._grants):
+                        connection = stack.enter_context(block(requests, *extra))
+                    self._note_claim()
+                    yield connection
+                    try:
+                        stack.close()
+                    except BaseException as error:
+                        note_interrupted_commit(error, self.resource)
+                        raise
+            finally:
+                hold.thread = None
 
     @asynccontextmanager
     async def async_run(self, block: Callable[..., AbstractAsyncContextManager[C]], *extra: object) -> AsyncIterator[C]:

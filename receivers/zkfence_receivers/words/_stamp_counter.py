@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from typing import Final, NoReturn, Protocol, runtime_checkable
@@ -32,6 +32,7 @@ class Stamps:
         self._call = CallCounter(first) if of_call else None
         # An RLock tracks its owner, which allows detecting a self-deadlock. It is never acquired recursively.
         self._turn = self._call or threading.RLock()
+        self._block = _NO_BLOCK  # the latest blocking transaction() block; replaced only while `_turn` is held
         self._may_collide = False  # another process may be counting from the same stamp
         self.check = check
 
@@ -47,21 +48,27 @@ class Stamps:
     def turn(self) -> threading.RLock | CallCounter:
         """The lock that keeps this grant's requests in order. Hold it while taking a stamp and sending the request.
 
-        Read this property for every request, because it calls `check_turn`. For a grant it returns a plain lock, so
-        ``with`` is signal-safe. Tasks use ``_receiver_async.turn_of`` instead.
+        Read this property for every request, because it calls `check_turn`. For a grant it returns an RLock without a
+        Python wrapper, which a signal handler could interrupt. Tasks use ``_receiver_async.turn_of`` instead.
+
+        The lock can be acquired while another thread has a ``transaction()`` block open. `take` then waits for that
+        block.
         """
         self.check_turn()
         return self._turn
 
     def check_turn(self) -> None:
-        """Raise `TurnHeld` if this thread holds the request lock, or if `check_task` raises.
+        """Raise `TurnHeld` if this thread holds the request lock or has a block open, or if `check_task` raises.
 
         Call this before a read in a store where the holder's open transaction would block the read.
         """
         self.check_task()
-        # _is_owned() is private, but threading.Condition relies on it too.
-        if self._call.locked() if self._call else self._turn._is_owned():  # type: ignore[union-attr]
+        if self._holds_turn() or self._block.thread == threading.get_ident():
             raise TurnHeld(self._first.token)
+
+    def _holds_turn(self) -> bool:
+        # _is_owned() is private, but threading.Condition relies on it too.
+        return self._call.locked() if self._call else self._turn._is_owned()  # type: ignore[union-attr]
 
     def check_task(self) -> None:
         """Raise `TurnHeld` if this task, or the task that started this task or thread, holds the request lock."""
@@ -82,8 +89,27 @@ class Stamps:
             turn.stamps = None  # needed because tasks started inside the block keep a copy of the context
             _task_holds.set(before)
 
+    def _hold_for(self, block: BlockHold, stack: ExitStack) -> None:
+        """Wait for the current request or block, and then make later ones wait until ``block`` ends."""
+        if self._call:  # any thread can release a CallCounter, which must also see whether the block succeeded
+            stack.enter_context(self.turn)
+            return
+        with self.turn:
+            self._wait_for_block()
+            self._block = block
+
+    def _wait_for_block(self) -> None:
+        """If this thread holds the request lock, wait until no block is open. None can then begin until it is released.
+
+        A caller without the request lock does not wait, because it may be running inside that block.
+        """
+        if self._block.thread is not None and self._holds_turn():
+            with self._block.lock:
+                pass
+
     def take(self) -> Stamp:
         """Check the grant and return the stamp for the next request."""
+        self._wait_for_block()
         self.check()
         return (self._call or self._counter).take()
 
@@ -110,23 +136,23 @@ class Stamps:
         return replace(self._first, op=None, mode=Mode.READ)
 
 
-def take_over_turns(held: Iterable[Stamps]) -> None:
-    """Make this thread the owner of the request locks (`Stamps.turn`) in ``held``, so that it can release them.
+class BlockHold:
+    """Stands in for the request locks (`Stamps.turn`) while a blocking ``transaction()`` block is open.
 
-    FastAPI may enter a dependency's ``transaction()`` block in one pool thread and leave it in another, but only the
-    thread that acquired an RLock can release it. Each lock that another thread owns is therefore released by force, and
-    then acquired by this thread. A request that is waiting for the lock may run between those two steps, so call this
-    only after the block has committed or rolled back.
+    FastAPI may enter a dependency's block in one pool thread and leave it in another, but only the thread that acquired
+    an RLock can release it. The block therefore holds ``lock``, which any thread can release. ``thread`` is the thread
+    that entered the block, and becomes ``None`` just before the release.
+
+    A Redis resend takes no new stamp, so it may run while a block is open. That is safe, because requests have to stay
+    in order only within one store, and the block is in an SQL store.
     """
-    foreign = [each._turn for each in held if not (each._call or each._turn._is_owned())]  # type: ignore[union-attr]
-    # Release all locks before acquiring any, to avoid a deadlock. Otherwise a request that needs locks A and B could
-    # take A as soon as it is released and wait for B, while this thread waits for A and so never releases B.
-    for lock in foreign:
-        # Unlike release(), _release_save() works in a thread that does not own the RLock. The method is private, but
-        # unlikely to disappear, because threading.Condition calls it too.
-        lock._release_save()  # type: ignore[union-attr]
-    for lock in foreign:
-        lock.acquire()
+
+    def __init__(self, thread: int | None) -> None:
+        self.thread = thread
+        self.lock = threading.Lock()
+
+
+_NO_BLOCK: Final = BlockHold(None)
 
 
 class _TaskHold:
