@@ -24,7 +24,11 @@ class _WrongStatement(TypeError, AttributeError):
 
 
 class _Unsupported:
-    """Takes the place of ``__enter__`` or ``__aenter__``, and raises when a ``with`` statement looks it up."""
+    """Takes the place of ``__enter__`` or ``__aenter__``, and raises when a ``with`` statement looks it up.
+
+    Python 3.14 and later look up the exit method first, and give their own hint when it is missing. That method must
+    stay undefined, because ``isinstance`` would otherwise report that the object supports both statements.
+    """
 
     def __init__(self, advice: str) -> None:
         self._advice = advice
