@@ -10,7 +10,7 @@ export DEBIAN_FRONTEND=noninteractive
 
 # PACKAGE=SERVICE pairs.
 services='redis-server=redis-server postgresql=postgresql pgbouncer=pgbouncer etcd-server=etcd mariadb-server=mariadb'
-services="$services prometheus=prometheus nginx=nginx"
+services="$services prometheus=prometheus nginx=nginx krb5-kdc=krb5-kdc krb5-admin-server=krb5-admin-server"
 root=${ZKFENCE_TEST_ROOT:-} # path prefix, used by the tests
 policy=$root/usr/sbin/policy-rc.d
 no_database=$root/etc/postgresql-common/createcluster.d/zkfence.conf
@@ -36,7 +36,7 @@ clean_up() {
 # Keep an existing policy. Container images ship one that prevents all services from starting.
 if [ ! -e "$policy" ] || grep -qxF "$note" "$policy"; then
     # shellcheck disable=SC2016  # the policy script expands "$*" to the service and the action
-    printf '#!/bin/sh\n%s\ncase "$*" in *redis-server*|*postgresql*|*pgbouncer*|*etcd*|*mariadb*|*prometheus*|*nginx*) exit 101 ;; esac\n' "$note" >"$policy"
+    printf '#!/bin/sh\n%s\ncase "$*" in *redis-server*|*postgresql*|*pgbouncer*|*etcd*|*mariadb*|*prometheus*|*nginx*|*krb5*) exit 101 ;; esac\n' "$note" >"$policy"
     chmod 755 "$policy"
 fi
 mkdir -p "$(dirname "$no_database")"

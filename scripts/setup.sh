@@ -5,8 +5,8 @@
 #     setup.sh         the demo: ZooKeeper, Redis, and zkfence with its extras
 #     setup.sh test    `make test`: PostgreSQL, MariaDB, etcd, curl and the dependency group `test`
 #     setup.sh all     all other tests and the docs: PgBouncer, Galera, Prometheus, a C compiler, nftables, openssl,
-#                      nginx, rsync, rclone, a Java compiler, Curator, Node with ioredis, the remaining groups, and
-#                      SeaweedFS and Compose from conda-forge
+#                      nginx, rsync, rclone, MIT Kerberos, a Java compiler, Curator, Node with ioredis, the remaining
+#                      groups, and SeaweedFS and Compose from conda-forge
 #
 # PYTHON selects the interpreter. .venv is recreated if it uses a different one.
 set -eu
@@ -155,6 +155,11 @@ have_nginx() {
     have nginx || [ -x /usr/sbin/nginx ]
 }
 
+have_kdc() {
+    { have krb5kdc || [ -x /usr/sbin/krb5kdc ]; } && { have kadmin.local || [ -x /usr/sbin/kadmin.local ]; } &&
+        have kinit
+}
+
 have_javac() {
     have "${JAVA_HOME:-}/bin/javac" || have javac
 }
@@ -199,6 +204,8 @@ missing_packages() {
         have_nginx || printf 'nginx '
         have rsync || printf 'rsync '
         have rclone || printf 'rclone '
+        have_kdc || printf 'krb5-kdc krb5-admin-server krb5-user '
+        have krb5-config || printf 'libkrb5-dev '
         have_javac || printf 'default-jdk-headless '
         have node || printf 'nodejs '
         have npm || printf 'npm '
@@ -211,7 +218,7 @@ request_manual_install() {
         'Apache ZooKeeper 3.6 or later, with ZOOKEEPER_HOME set to its directory. The tests also need' \
         'PostgreSQL 13 or later (set ZKFENCE_POSTGRES_BIN to its bin directory), etcd 3.4 or later and MariaDB.' \
         'make test-all also needs PgBouncer, Prometheus, nginx, rsync, rclone, a Java compiler, Node with npm,' \
-        'the MariaDB client headers, pkg-config and the Python C headers'
+        'MIT Kerberos with its KDC and headers, the MariaDB client headers, pkg-config and the Python C headers'
     die "missing (Debian package names): $*"
 }
 
@@ -272,8 +279,8 @@ lacks_node_packages() {
 
 # pins sources|wheels: print the entries in build/pins.txt that must be compiled, or all others, with their hashes.
 pins() {
-    awk -F == -v kind="$1" '/^[a-z0-9]/ { wanted = ($1 ~ /^(mysqlclient|uwsgi)$/) == (kind == "sources") } wanted' \
-        build/pins.txt
+    awk -F == -v kind="$1" '/^[a-z0-9]/ { wanted = ($1 ~ /^(kerberos|mysqlclient|uwsgi)$/) == (kind == "sources") }
+        wanted' build/pins.txt
 }
 
 pip() {
@@ -312,10 +319,10 @@ install_test_packages() {
 
 install_all_packages() {
     install_wheels 'make test-all' test-all docs
-    # mysqlclient and uwsgi have no Linux wheels. Without build isolation, the pinned setuptools builds them. pip's
+    # These packages have no Linux wheels. Without build isolation, the pinned setuptools builds them. pip's
     # cache could hold a uwsgi that embeds another Python.
     pins sources >build/sources.txt
-    quietly 'compiling mysqlclient and uwsgi' \
+    quietly 'compiling kerberos, mysqlclient and uwsgi' \
         pip install --no-deps --no-build-isolation --no-cache-dir --require-hashes -r build/sources.txt
     : >"$venv/made-from/all"
 }
