@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
-.PHONY: help setup test-setup full-setup demo test test-all test-current test-fallback test-lowest lint long simulate exhaust mutants mutation-test campaign soak bounds kill-stores power-loss bench-jobs bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
+.PHONY: help setup test-setup full-setup demo test test-all test-current test-fallback test-lowest test-newest release-check lint long simulate exhaust mutants mutation-test campaign soak bounds kill-stores power-loss bench-jobs bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
 # Four processes keep two cores busy while tests wait for servers. Each has separate servers.
@@ -37,7 +37,7 @@ help: ## Show this help
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo
 	@echo '  ARGS="…" passes arguments to the command: make demo ARGS="--receiver redis", make test ARGS="-k claim"'
-	@echo '  PYTHON=… recreates .venv with another interpreter: make test PYTHON=python3.14'
+	@echo '  PYTHON=… recreates .venv with another interpreter: make test PYTHON=python3.15'
 
 setup: ## Install missing system packages (needs root or sudo) and create .venv from constraints.txt
 	@scripts/setup.sh
@@ -73,6 +73,14 @@ test-fallback: full-setup ## Run the lock tests as if kazoo had an unknown versi
 test-lowest: full-setup build/uv/bin/uv ## Run TESTS=tests/receivers with the lowest allowed dependency versions (needs the network)
 	scripts/lowest.sh
 	build/lowest/bin/python -m pytest -W default::DeprecationWarning $(PARALLEL) $(TESTS) $(ARGS)
+
+test-newest: test-setup build/uv/bin/uv build/zookeeper.jsa ## Run the first tier with the newest dependency versions, as pip installs them (needs the network)
+	build/uv/bin/uv venv --quiet --clear --python $(BIN)/python build/newest
+	build/uv/bin/uv pip install --python build/newest --upgrade --compile-bytecode --group build --group test --editable '.[all]'
+	$(SHARED_CLASSES) build/newest/bin/python -m pytest $(PARALLEL) --tier=first $(ARGS)
+
+release-check: ## Run every check for a release on fresh clones, or only the steps in ARGS (3 hours; needs root and micromamba)
+	@scripts/release-check.sh $(ARGS)
 
 # Only the targets that resolve versions need uv, so it has a separate environment.
 build/uv/bin/uv: | setup

@@ -4,19 +4,21 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 5 * * 1"
 
 permissions:
   contents: read
 
 jobs:
   test:
-    name: make test (Python ${{ matrix.python }})
+    name: First tier (Python ${{ matrix.python }})
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"] # the oldest and the newest supported version
+        python: ["3.11", "3.15"] # the oldest and the newest supported version
     steps:
       - uses: actions/checkout@v5
         with:
@@ -25,4 +27,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: make test PYTHON=python${{ matrix.python }}
+      - if: github.event_name != 'schedule'
+        run: make test PYTHON=python${{ matrix.python }}
+      # Users get the newest dependencies from pip, not our pinned ones, so the weekly run tests those.
+      - if: github.event_name == 'schedule'
+        run: make test-newest PYTHON=python${{ matrix.python }}

@@ -1,0 +1,69 @@
+#!/usr/bin/env bash
+# Runs the checks for a release on fresh clones of HEAD: release-check.sh [STEP...], by default all steps.
+#
+# A failed step does not stop the others. Results and logs are kept per commit in build/release-check, so the final
+# table also shows the steps that earlier calls ran. Needs the network and micromamba, and root for the Debian steps.
+set -u
+
+# ci includes the first tier on the newest Pythons. The version in a step's name can be replaced by another one.
+steps=(demo ci docs python-3.12 python-3.13 second-tier-3.15 test-newest test-lowest test-fallback debian-13 campaign long)
+
+cd "$(dirname "$0")/.." || exit
+root=$PWD
+commit=$(git rev-parse --short HEAD) || exit
+results=$root/build/release-check/$commit
+work=$(mktemp -d /var/tmp/zkfence-release.XXXXXX) || exit
+trap 'rm -rf --one-file-system "$work"' EXIT
+chmod 755 "$work" # some tests run Python as another user
+unset ARGS TESTS MAKEFLAGS # the variables of `make release-check` must not reach the steps' own make
+
+# clone NAME: change to the clone of this name. Steps that use the same Python share a clone, and so its set-up.
+clone() {
+    [ -d "$work/$1" ] || git clone --quiet --no-checkout "$root" "$work/$1"
+    cd "$work/$1"
+    git checkout --quiet "$commit"
+}
+
+# make_with_python VERSION ARGUMENT...
+make_with_python() {
+    local prefix=$work/python-$1
+    [ -d "$prefix" ] || micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "python=$1"
+    clone "clone-$1"
+    make "${@:2}" PYTHON="$prefix/bin/python"
+}
+
+run() {
+    clone default
+    case $1 in
+        ci) bash .ci/run ;;
+        python-*) make_with_python "${1##*-}" test ;;
+        second-tier-*) make_with_python "${1##*-}" test-all ARGS=--tier=second ;;
+        debian-12) scripts/fresh-debian.sh bookworm "$work/$1" ;;
+        debian-13) scripts/fresh-debian.sh trixie "$work/$1" ;;
+        *) make "$1" ;;
+    esac
+}
+
+[ $# -gt 0 ] || set -- "${steps[@]}"
+for step; do
+    if [[ " ${steps[*]} debian-12 " != *" $step "* && ! $step =~ ^(python|second-tier)-3\.[0-9]+$ ]]; then
+        echo "unknown step '$step'; choose from: ${steps[*]}" >&2
+        exit 2
+    fi
+done
+[ -z "$(git status --porcelain)" ] || echo "warning: checking commit $commit, without your uncommitted changes" >&2
+
+mkdir -p "$results"
+status=0
+for step; do
+    echo "== $step"
+    echo failed >"$results/$step.result" # also the result of an interrupted step
+    (set -e; run "$step") </dev/null 2>&1 | tee "$results/$step.log"
+    if [ "${PIPESTATUS[0]}" = 0 ]; then echo passed >"$results/$step.result"; else status=1; fi
+done
+
+printf '\nCommit %s; the logs are in %s\n' "$commit" "$results"
+{ printf '%s\n' "${steps[@]}"; basename -s .result "$results"/*.result; } | awk '!seen[$0]++' | while read -r step; do
+    printf '  %-18s %s\n' "$step" "$(cat "$results/$step.result" 2>/dev/null || echo 'not run')"
+done
+exit "$status"
