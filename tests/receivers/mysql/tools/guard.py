@@ -27,8 +27,9 @@ def error_number(reason):
 
 @contextlib.contextmanager
 def rejected(reason="not-fenced"):
-    with pytest.raises(Exception, check=lambda error: type(error).__name__ == "OperationalError") as caught:
+    with pytest.raises(Exception, match=str(error_number(reason))) as caught:
         yield caught
+    assert caught.typename == "OperationalError"  # each driver has its own class
     number, message = caught.value.args
     assert (number, message.endswith(REJECTIONS[reason].text)) == (error_number(reason), True), message
 
