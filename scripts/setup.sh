@@ -56,7 +56,7 @@ needs() {
 # Prints the first Python that is new enough and can create a virtual environment with pip. Debian's python3 needs
 # python3-venv for that, and a pyenv shim may refer to a version that is not selected.
 find_python() {
-    set -- python3.14 python3.13 python3.12 python3.11 python3
+    set -- python3.15 python3.14 python3.13 python3.12 python3.11 python3
     [ -z "${PYTHON:-}" ] || set -- "$PYTHON"
     for candidate; do
         if "$candidate" -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
@@ -214,7 +214,7 @@ missing_packages() {
 
 request_manual_install() {
     info 'only Debian packages can be installed automatically. Install the following, then run this command again:'
-    info '  Python 3.11 to 3.14 with the venv module, Java 11 or later, redis-server 6.2 or later, and' \
+    info '  Python 3.11 to 3.15 with the venv module, Java 11 or later, redis-server 6.2 or later, and' \
         'Apache ZooKeeper 3.6 or later, with ZOOKEEPER_HOME set to its directory. The tests also need' \
         'PostgreSQL 13 or later (set ZKFENCE_POSTGRES_BIN to its bin directory), etcd 3.4 or later and MariaDB.' \
         'make test-all also needs PgBouncer, Prometheus, nginx, rsync, rclone, a Java compiler, Node with npm,' \
