@@ -87,7 +87,8 @@ class BotoObjects(Objects):
 
     def replace(self, key: str, data: bytes, etag: str | None) -> None:
         condition: dict[str, Any] = {"IfNoneMatch": "*"} if etag is None else {"IfMatch": etag}
-        self._call(self._put, Key=key, Body=data, ContentType="application/json", **condition, **self._common_options)
+        headers = {"ContentType": "application/json", "CacheControl": "no-store"}
+        self._call(self._put, Key=key, Body=data, **headers, **condition, **self._common_options)
 
     def _put(self, **arguments: Any) -> None:
         # After an empty PUT on the same connection, botocore before 1.44 can report a rejection with status 200.
@@ -114,7 +115,12 @@ class BotoObjects(Objects):
         return self._first(prefix) is not None
 
     def has(self, key: str) -> bool:
-        return self._first(key) == key  # use a listing, because some stores reject unusual keys in a URL
+        try:
+            return self._first(key) == key  # use a listing, because some stores reject unusual keys in a URL
+        except CallFailed as failed:
+            if failed.code != "InvalidRequest":
+                raise
+        return self.size(key) is not None  # a directory bucket lists only prefixes that end in a slash
 
     def _first(self, prefix: str) -> str | None:
         listed = self._call(self._client.list_objects_v2, Prefix=prefix, MaxKeys=1).get("Contents", [])

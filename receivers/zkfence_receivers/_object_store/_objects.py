@@ -79,7 +79,11 @@ class Objects(ABC):
 
     @abstractmethod
     def replace(self, key: str, data: bytes, etag: str | None) -> None:
-        """Write the object if its ETag is still ``etag``. With ``None``, write it only if it does not exist."""
+        """Write the object if its ETag is still ``etag``. With ``None``, write it only if it does not exist.
+
+        The object gets ``Cache-Control: no-store``. Google otherwise caches a publicly readable object for an hour,
+        even for authenticated clients, and a holder that reads an outdated pointer could lose an update.
+        """
 
     @abstractmethod
     def copy(self, source: str, key: str) -> None:

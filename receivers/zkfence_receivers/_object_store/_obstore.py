@@ -67,7 +67,8 @@ class ObstoreObjects(Objects):
 
     def replace(self, key: str, data: bytes, etag: str | None) -> None:
         mode: Any = "create" if etag is None else {self._condition: etag}
-        self._call(obstore.put, self._store, key, data, mode=mode, attributes={"Content-Type": "application/json"})
+        attributes = {"Content-Type": "application/json", "Cache-Control": "no-store"}
+        self._call(obstore.put, self._store, key, data, mode=mode, attributes=attributes)
 
     def _create_body(self, key: str, data: bytes) -> None:
         self._call(obstore.put, self._store, key, data, mode="create")

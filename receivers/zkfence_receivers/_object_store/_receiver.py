@@ -59,7 +59,7 @@ class BucketReceiver(VersionedReceiver):
         """The result of the store check: ``"verified"``, ``"unverified"``, or ``"asserted"`` if you disabled it.
 
         It is ``"unverified"`` before the first request, and if an S3 bucket's lifecycle rules are unreadable or affect
-        large objects.
+        large or tagged objects.
         """
         return self._durability
 

@@ -53,8 +53,8 @@ class S3Receiver(BucketReceiver):
         options apply to all objects that the receiver writes.
     :param durability: With ``"verify"``, the receiver tests conditional writes, including concurrent ones, on temporary
         objects and reads the lifecycle rules before its first request. If the test fails or a rule affects marks, every
-        request raises `UnsafeStore`. Rules that are unreadable or affect only large objects cause an `UnverifiedStore`
-        warning. ``"asserted"`` skips both checks.
+        request raises `UnsafeStore`. Rules that are unreadable, or affect only large objects or those with the tags in
+        ``put_options``, cause an `UnverifiedStore` warning. ``"asserted"`` skips both checks.
 
     The receiver relies on the service for durability and read-after-write consistency. Its guarantees do not cover
     clients that write the keys directly or read through a cache.
@@ -93,7 +93,7 @@ class S3Receiver(BucketReceiver):
     def _check_configuration(self, objects: Objects, resource: str) -> str:
         assert isinstance(objects, BotoObjects)
         try:
-            rule = worst_rule(*objects.lifecycle(), self._prefix)
+            rule = worst_rule(*objects.lifecycle(), self._prefix, str(self._put_options.get("Tagging", "")))
         except CallFailed as failed:
             if failed.kind is FailureKind.TRANSIENT and failed.code != "NotImplemented":
                 raise
@@ -107,4 +107,6 @@ class S3Receiver(BucketReceiver):
         if rule.affects_marks:
             where = f"{self._prefix}/.zkfence/"
             raise UnsafeStore(resource, f"{warning} marks. Restrict the rule to prefixes outside {where!r}")
-        return f"{warning} data of more than {rule.above:,} bytes, but not marks"
+        size = f" of more than {rule.above:,} bytes" if rule.above else ""
+        tags = " with the tags in put_options" if rule.needs_tags else ""
+        return f"{warning} data{size}{tags}, but not marks"

@@ -81,6 +81,16 @@ def test_unusual_resource_names_are_supported(cloud: FakeGcs, name: str) -> None
     assert receiver.claim(name, stamp(8)).read() == name.encode()
 
 
+@pytest.mark.parametrize("durability", ["verify", "asserted"])
+def test_public_google_bucket_loses_no_update(cloud: FakeGcs, durability: Any) -> None:
+    cloud.is_public = True
+    receiver = ObjectStoreReceiver(cloud.store(), durability=durability, timeout=5)
+    for token in (7, 8, 9):
+        handle = receiver.claim("r", stamp(token))
+        handle.write((handle.read() or b"") + b"%d" % token)
+    assert handle.read() == b"789"
+
+
 def test_store_ignoring_preconditions_is_rejected(cloud: FakeGcs) -> None:
     def ignore(request: Request) -> None:
         del request.headers["x-goog-if-generation-match"]

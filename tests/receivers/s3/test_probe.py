@@ -197,6 +197,42 @@ def test_harmless_lifecycle_rule_is_accepted(moto: Bucket, set_rule: Any, fields
     assert moto.receiver().check() == "verified"
 
 
+TAGGING = {"Tagging": "team=sales%20eu&draft="}
+TEAM, DRAFT = {"Key": "team", "Value": "sales eu"}, {"Key": "draft", "Value": ""}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("chosen", [{"Tag": TEAM}, {"And": {"Prefix": "", "Tags": [TEAM, DRAFT]}}])
+def test_lifecycle_rule_for_tags_of_put_options_only_warns(moto: Bucket, set_rule: Any, chosen: Any) -> None:
+    set_rule(Filter=chosen)
+    store = moto.receiver(put_options=TAGGING)
+    with pytest.warns(UnverifiedStore, match="'tidy', that removes data with the tags in put_options, but not marks"):
+        store.claim("r", stamp(7)).write(b"data")
+    assert store.durability == "unverified"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "chosen",
+    [
+        {"Tag": {"Key": "team", "Value": "other"}},
+        {"And": {"Prefix": "", "Tags": [TEAM, {"Key": "temporary", "Value": "yes"}]}},
+        {"And": {"Prefix": "elsewhere/", "Tags": [TEAM]}},
+    ],
+)
+def test_lifecycle_rule_for_other_tagged_objects_is_accepted(moto: Bucket, set_rule: Any, chosen: Any) -> None:
+    set_rule(Filter=chosen)
+    assert moto.receiver(put_options=TAGGING).check() == "verified"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("set_rule")
+def test_lifecycle_rule_for_tags_does_not_hide_one_for_marks(moto: Bucket) -> None:
+    both: Any = {"Rules": [rule(ID="tagged", Filter={"Tag": TEAM}), rule()]}
+    moto.client.put_bucket_lifecycle_configuration(Bucket=moto.name, LifecycleConfiguration=both)
+    assert_unsafe(moto.receiver(put_options=TAGGING), "'tidy'")
+
+
 REMOVING = "<Expiration><Days>30</Days></Expiration>"
 ARCHIVING = "<Transition><Days>90</Days><StorageClass>DEEP_ARCHIVE</StorageClass></Transition>"
 

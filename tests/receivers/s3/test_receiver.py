@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 import boto3
 import pytest
@@ -34,6 +35,7 @@ from zkfence_receivers import (
 from zkfence_receivers.testing import LocalMoto, LocalS3
 
 from .tools.bucket import Bucket, stamp
+from .tools.wire import error_response
 
 
 @pytest.fixture(params=["moto", *slow("seaweedfs")])
@@ -209,15 +211,36 @@ def test_missing_credentials_are_reported(monkeypatch: pytest.MonkeyPatch, tmp_p
 
 
 def test_put_options_apply_only_to_bodies(moto: Bucket) -> None:
-    options = {"ContentType": "text/csv", "Metadata": {"made-by": "test"}}
+    options = {"ContentType": "text/csv", "Metadata": {"made-by": "test"}, "CacheControl": "max-age=60"}
     moto.receiver(durability="asserted", put_options=options).apply_stamped("r", b"a,b", stamp(7))
     body = moto.client.head_object(Bucket=moto.name, Key=moto.pointer()["body"]["key"])
     assert (body["ContentType"], body["Metadata"]) == ("text/csv", {"made-by": "test"})
     pointer = moto.client.head_object(Bucket=moto.name, Key=f"{moto.prefix}/.zkfence/r/pointer.json")
     assert pointer["ContentType"] == "application/json"
+    assert (body["CacheControl"], pointer.get("CacheControl")) == ("max-age=60", "no-store")
 
 
 # Existing data and external changes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["user:42", "2026/report 1.csv"])
+def test_directory_bucket_supports_names_that_need_encoding(moto: Bucket, name: str) -> None:
+    def list_only_directories(request: Any, **_: Any) -> Any:
+        (prefix,) = parse_qs(urlsplit(request.url).query).get("prefix", ["/"])
+        return None if prefix.endswith("/") else error_response(400, "InvalidRequest")
+
+    moto.client.meta.events.register("before-send.s3", list_only_directories)
+    store = moto.receiver(retention=0)
+    moto.put(name, b"under the unencoded name")
+    with pytest.raises(StoreFailed, match="adopt"):
+        store.claim(name, stamp(7))
+    moto.client.delete_object(Bucket=moto.name, Key=f"{moto.prefix}/{name}")
+    store.claim(name, stamp(7)).write(b"first")
+    with store.claim(name, stamp(8)).open("wb") as file:
+        file.write(b"second")
+    store.sweep(name)
+    assert store.claim(name, stamp(9)).read() == b"second"
 
 
 def test_plain_object_is_unfenced_until_adopted(bucket: Bucket) -> None:

@@ -27,6 +27,8 @@ class FakeGcs(ThreadingHTTPServer):
 
     ``interceptor`` is called for each request. It returns an HTTP status to send instead of handling the request, or
     ``None`` to handle it. It can set `Request.drop_response` to simulate a lost response.
+
+    With ``is_public``, the first read of an object is cached, unless it was stored with ``Cache-Control: no-store``.
     """
 
     daemon_threads = True
@@ -34,6 +36,9 @@ class FakeGcs(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Request)
         self.objects: dict[str, tuple[bytes, int]] = {}
+        self.is_public = False
+        self.cache: dict[str, tuple[bytes, int]] = {}
+        self.cache_control: dict[str, str] = {}
         self.generation = 1000
         self.lock = threading.Lock()
         self.interceptor: Interceptor = lambda request: None
@@ -63,6 +68,7 @@ class Request(BaseHTTPRequestHandler):
                     return self.respond(412)
                 self.server.generation += 1
                 self.server.objects[self.key] = data, self.server.generation
+                self.server.cache_control[self.key] = self.headers.get("Cache-Control", "")
             self.respond(200, generation=self.server.generation)
         return None
 
@@ -72,6 +78,8 @@ class Request(BaseHTTPRequestHandler):
                 query = parse_qs(urlsplit(self.path).query)
                 return self.list(query.get("prefix", [""])[0], has_delimiter="delimiter" in query)
             data, generation = self.server.objects.get(self.key, (b"", 0))
+            if generation and self.server.is_public and self.server.cache_control[self.key] != "no-store":
+                data, generation = self.server.cache.setdefault(self.key, (data, generation))
             if generation and "Range" in self.headers:
                 first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
                 part = f"bytes {first}-{last}/{len(data)}"
