@@ -130,20 +130,19 @@ def test_epoch_raise_recovers_from_restored_backup(server: RestorableZooKeeper, 
     for lock in ("a", "b"):
         write(server.hosts, stores, lock)
     server.copy()
-    last = {lock: write(server.hosts, stores, lock, times=3) for lock in ("a", "b", "opened later")}
+    last = {lock: write(server.hosts, stores, lock, times=3) for lock in ("a", "b", *(f"day-{n}" for n in range(6)))}
     server.restore()
 
     error = refused(server.hosts, stores, "a")
     assert isinstance(error, TokenRegressed)
-    assert error.command == f"zkfence epoch raise --above {last['a'].dotted} --zk {server.hosts} --namespace /zkfence"
+    assert error.command.endswith(f" --zk {server.hosts} --namespace /zkfence")
     for part in (error.stamp.token.dotted, last["a"].dotted, f"`{error.command}`"):
         assert part in str(error)
 
     result = run(error.command, answer="y\n")
     assert result.returncode == 0, result.stderr
-    for lock in ("a", "b", "opened later", "new"):
-        token = write(server.hosts, stores, lock, times=2)
-        assert token > last.get(lock, last["a"])
+    for lock in (*reversed(last), "new"):
+        assert write(server.hosts, stores, lock, times=2) > max(last.values())
 
 
 # --- prompts, options and exit codes -----------------------------------------------------------------------------

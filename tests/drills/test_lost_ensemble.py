@@ -52,7 +52,7 @@ def test_query_prints_argument_above_marks_and_open_floors(request, tmp_path, ki
 
 
 def test_all_accounts_recover_after_late_adoption(bank, ensemble):
-    adopt, retire = commands("repair.md", "ZooKeeper was rebuilt")
+    adopt, retire, _ = commands("repair.md", "ZooKeeper was rebuilt")
     (node,) = ensemble.nodes
     bank.start()
     bank.wait_for_progress()

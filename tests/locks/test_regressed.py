@@ -62,7 +62,8 @@ def test_stale_claim_of_current_holder_raises_token_regressed(
         for part in (grant.token.dotted, later.dotted, "restored", "forged", f"`{error.command}`"):
             assert part in str(error)
         assert error.command == (
-            f"zkfence epoch raise --above {later.dotted} --zk {zkfence_ensemble.hosts} --namespace {zkfence_namespace}"
+            f"zkfence epoch raise --above {later.epoch + 1_000_000}.0 "
+            f"--zk {zkfence_ensemble.hosts} --namespace {zkfence_namespace}"
         )
         grant.check()
         with pytest.raises(TokenRegressed):

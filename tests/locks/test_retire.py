@@ -138,11 +138,39 @@ def test_unreadable_lock_aborts_retirement(shop):
     assert shop.store._floors() == {}
 
 
+@pytest.mark.parametrize("change", ["rebuilt", "restored", "deleted"])
+def test_floor_is_not_taken_from_a_namespace_that_changed_during_the_scan(shop, change):
+    for number in range(5):
+        stale = shop.finish(f"order-{number}")
+    shop.lock("order-idle").acquire().release()
+    (identity, _), changed = shop.zk.get(shop.namespace), []
+
+    def replace_namespace(*_):
+        if not changed:
+            changed.append(shop.zk.delete(shop.namespace, recursive=True))
+            if change != "deleted":
+                shop.lock("order-new").acquire().release()
+            if change == "restored":  # the same id, with a lower epoch
+                shop.zk.set(shop.namespace, identity)
+
+    def retire():
+        options = {"namespace": shop.namespace, "all_upgraded": False, "dry_run": False, "close": False, "force": False}
+        return _retire.retire(shop.zk, shop.store, "order-", on_locks=replace_namespace, **options)
+
+    if change == "deleted":
+        with pytest.raises(zkfence.RepairRefused, match="there is no namespace"):
+            retire()
+    else:
+        done = retire()
+        assert (done.retired, done.oldest_lock) == (0, "order-new")
+    assert shop.store.mark("order-4").token == stale.token
+
+
 def test_floor_above_zookeeper_epoch_is_reported_and_repaired(shop):
     namespace_id = shop.finish("order-1").lock.partition("/")[0]
     floor = shop.store._raise_floor(f"{namespace_id}/order-", Token.of(50, 0), all_upgraded=False)
     assert shop.retire().floor == floor
-    with pytest.raises(TokenRegressed, match=r"epoch raise --above 50\.0"):
+    with pytest.raises(TokenRegressed, match=r"epoch raise --above 1000050\.0"):
         shop.finish("order-2")
     _repair.repair(shop.zk, floor, namespace=shop.namespace)
     shop.finish("order-2")

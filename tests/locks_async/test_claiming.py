@@ -34,7 +34,7 @@ async def test_stale_claim_of_current_holder_raises_token_regressed(lock: Fenced
         await store.claim("report", Stamp(later, own.lock, "forged", op=1))
         with pytest.raises(TokenRegressed) as caught:
             await store.claim("report", grant)
-        assert later.dotted in caught.value.command
+        assert f"--above {later.epoch + 1_000_000}.0" in caught.value.command
         assert isinstance(caught.value.__cause__, StaleToken)
     with pytest.raises(StaleToken) as refused:
         await store.claim("report", own)  # a bare stamp has no grant to confirm that the lock is held

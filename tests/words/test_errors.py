@@ -89,6 +89,31 @@ def test_stale_token_error_exposes_both_tokens() -> None:
     assert (error.resource, error.stamp, error.mark) == ("report-7", STAMP, MARK)
 
 
+@pytest.mark.parametrize(
+    ("epoch", "above"), [(7, "1000007.0"), (3_000_000_000, "3001000000.0"), (2**32 - 1, "4294967295.41")]
+)
+def test_repair_commands_add_margin_wherever_it_fits(epoch: int, above: str) -> None:
+    mark = Mark(Token.of(epoch, 41), None, "lost/reports/7", "guid-b")
+    for error in (
+        receivers.TokenRegressed("report-7", STAMP, mark),
+        receivers.TokenRegressed("report-7", STAMP, None, floor=mark.token),
+        receivers.WrongNamespace("report-7", STAMP, mark),
+    ):
+        assert error.command.endswith(f" --above {above}")
+        assert f"`zkfence docs repair`, then run `{error.command}`" in str(error)
+
+
+def test_collision_of_etcd_tokens_does_not_blame_zookeeper() -> None:
+    token, lock = Token(41), "etcd-1f/reports/7"
+    error = receivers.TokenCollision("report-7", Stamp(token, lock, "a"), Mark(token, None, lock, "b"))
+    assert "restored" in str(error)
+    assert "ZooKeeper" not in str(error)
+
+
+def test_unfenced_names_the_remedy_for_a_copied_file_store() -> None:
+    assert "`zkfence receiver recover`" in str(receivers.Unfenced("report-7", STAMP, MARK))
+
+
 def test_errors_do_not_subclass_commonly_retried_builtins() -> None:
     for kind in all_kinds(ZkfenceError):
         assert not issubclass(kind, OSError), kind

@@ -24,7 +24,10 @@ namespace: Final = typer.Typer(no_args_is_help=True, help="Show the namespace id
 
 
 Above = Annotated[
-    Token, typer.Option("--above", metavar="TOKEN", parser=parse_token, help="Highest token that any store has seen.")
+    Token,
+    typer.Option(
+        "--above", metavar="TOKEN", parser=parse_token, help="Highest token plus a margin; see `zkfence docs repair`."
+    ),
 ]
 Wait = Annotated[
     float, typer.Option("--wait", parser=parse_duration, metavar="DURATION", help="Total time to wait for held locks.")

@@ -11,17 +11,17 @@ from ._token import MAX_TOKEN, Token
 
 
 class TurnHeld(ZkfenceError):
-    """A request was made inside a transaction or pipeline block of the same grant and resource.
+    """A request was made inside a ``transaction()`` block of the same grant and resource.
 
-    A grant sends one request at a time, so this would deadlock. Nothing was sent. Use the block's connection or
-    pipeline, or make the request after the block. ``token`` is the grant's token.
+    A grant sends one request at a time, so this would deadlock. Nothing was sent. Use the block's connection, or make
+    the request after the block. ``token`` is the grant's token.
     """
 
     def __init__(self, token: Token) -> None:
         super().__init__(
-            f"the grant with token {token.dotted} has a request, transaction or pipeline in progress on a resource of "
-            "this name (in any store), so this nested call would wait for itself. Use the block's connection or "
-            "pipeline, or call after the block"
+            f"the grant with token {token.dotted} has a request or transaction in progress on a resource of this name "
+            "(in any store), so this nested call would wait for itself. Use the block's connection, or call after the "
+            "block"
         )
         self.token = token
 
@@ -87,7 +87,7 @@ class TokenRegressed(Refused):
     """The store has seen a higher token, although this grant is confirmed to be the current holder.
 
     Either the coordinator was restored from a backup or the stored token was forged. Unlike with `StaleToken`,
-    acquiring again does not help: an operator must investigate and run ``command``.
+    acquiring again does not help: an operator must complete the checks in ``zkfence docs repair`` and run ``command``.
 
     Only claims with an exclusive or write grant raise it. Readers and plain stamps get `StaleToken`. ``mark`` and
     ``floor`` are as in that error.
@@ -103,7 +103,7 @@ class TokenRegressed(Refused):
         self.floor = floor
         above = floor if mark is None else mark.token
         assert above is not None
-        raising = f"zkfence epoch raise --above {above.dotted}{where and ' '}{where}"
+        raising = f"zkfence epoch raise --above {_with_margin(above)}{where and ' '}{where}"
         self.command = "" if _is_etcd_lock(stamp.lock) or floor == MAX_TOKEN else raising
         super().__init__(resource, stamp, mark)
 
@@ -117,7 +117,7 @@ class TokenRegressed(Refused):
             return (
                 f"{resource!r}: token {stamp.token.dotted} is below the floor that replaced the store's retired marks, "
                 f"but ZooKeeper confirms that it still holds lock {stamp.lock!r}. Acquiring again does not help. "
-                f"ZooKeeper was probably restored from a backup: run `{self.command}`"
+                f"ZooKeeper was probably restored from a backup: {_repair_advice(self.command)}"
             )
         if _is_etcd_lock(stamp.lock):
             return (
@@ -129,13 +129,13 @@ class TokenRegressed(Refused):
         return (
             f"{resource!r}: token {stamp.token.dotted} is lower than {mark.token.dotted}, which the store has already "
             f"seen, but ZooKeeper confirms that it still holds lock {stamp.lock!r}. Acquiring again does not help. If "
-            f"ZooKeeper was restored from a backup, run `{self.command}`. If {mark.token.dotted} is forged, stop all "
-            "workers that may hold a grant, and lower the mark with `zkfence receiver … reset-mark`"
+            f"ZooKeeper was restored from a backup, {_repair_advice(self.command)}. If {mark.token.dotted} is forged, "
+            "stop all workers that may hold a grant, and lower the mark with `zkfence receiver … reset-mark`"
         )
 
 
 class TokenCollision(Refused):
-    """Two holders carry the same token: an ensemble was restored from a backup, or a token was forged."""
+    """Two holders carry the same token: the coordinator was restored from a backup, or a token was forged."""
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         assert mark is not None
@@ -143,8 +143,8 @@ class TokenCollision(Refused):
             return _missing_field_message(resource, "holder", now=stamp.holder, before=mark.holder)
         return (
             f"{resource!r}: token {stamp.token.dotted} was already used by holder {mark.holder!r}, and now comes from "
-            f"{stamp.holder!r}. ZooKeeper may have been restored from a backup. Acquire the lock again for a newer "
-            "token"
+            f"{stamp.holder!r}. The coordinator that issued it may have been restored from a backup. Acquire the lock "
+            "again for a newer token"
         )
 
 
@@ -187,10 +187,7 @@ class WrongNamespace(WrongLock):
         assert mark is not None
         namespace_id, slash, _ = mark.lock.partition("/")
         known = namespace_id and slash and stamp.lock and not _is_etcd_lock(stamp.lock, mark.lock)
-        # The command makes the rebuilt ensemble issue only tokens higher than `above`, so `above` must exceed every
-        # token of the lost ensemble. The lost ensemble may have issued higher epochs than this mark's, so add a wide
-        # margin.
-        above = f"{mark.token.epoch + 1_000_000}.0"
+        above = _with_margin(mark.token)
         self.command = f"zkfence namespace adopt --id {shlex.quote(namespace_id)} --above {above}" if known else ""
         super().__init__(resource, stamp, mark)
 
@@ -205,8 +202,8 @@ class WrongNamespace(WrongLock):
                 "cluster and namespace. To migrate, move the data to a new directory or prefix and adopt() it there"
             )
         rebuilt = (
-            f"If ZooKeeper was rebuilt and the old ensemble is permanently down, run `{self.command}` with the "
-            "workers' --zk and --namespace. In a test, empty the store. "
+            f"If ZooKeeper was rebuilt and the old ensemble is permanently down, {_repair_advice(self.command)} with "
+            "the workers' --zk and --namespace. In a test, empty the store. "
         )
         return (
             f"{resource!r} is guarded by lock {mark.lock!r}, but {stamp.lock!r} belongs to another ZooKeeper "
@@ -215,6 +212,20 @@ class WrongNamespace(WrongLock):
             "do not adopt again: `zkfence receiver retire` frees the resources without data (`zkfence docs repair`). "
             "To migrate the others, move the data to a new directory or prefix and adopt() it there"
         )
+
+
+def _with_margin(seen: Token) -> str:
+    """Return the ``--above`` of a repair command, given the token that one resource has seen.
+
+    The value must exceed every token from before the incident, and locks that were created later than this resource's
+    have higher epochs. The margin is omitted only if it would reach the last epoch, which the commands reject.
+    """
+    epoch = seen.epoch + 1_000_000
+    return f"{epoch}.0" if epoch < Token(MAX_TOKEN).epoch else seen.dotted
+
+
+def _repair_advice(command: str) -> str:
+    return f"complete the checks in `zkfence docs repair`, then run `{command}`"
 
 
 def _is_etcd_lock(*locks: str) -> bool:
@@ -243,7 +254,8 @@ class Unfenced(Refused):
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         return (
             f"{resource!r} has data without a matching mark: it predates zkfence, was written without the receiver, "
-            "or its mark was removed. Stop all unfenced writers, then call adopt(), or adopt_folder() for a directory"
+            "or its mark was removed. Stop all unfenced writers, then call adopt(), or adopt_folder() for a directory. "
+            "If this is a file store that was copied without its extended attributes, run `zkfence receiver recover`"
         )
 
 
@@ -262,6 +274,9 @@ class AlreadyApplied(ReceiverError):
         self.stamp = stamp
 
 
+IF_RESEND_FAILS = ". If the resend fails, do not restart the job: the first attempt may have been applied"
+
+
 class OutcomeUnknown(ReceiverError):
     """The store did not respond, so the request may or may not have been applied.
 
@@ -276,6 +291,9 @@ class OutcomeUnknown(ReceiverError):
     - A ``transaction()`` block: check whether its changes were committed before you repeat it.
     - A Redis script or pipeline: pass this error as ``retry=`` to ``run_script()``, or call the pipeline's
       ``resend()``, unless the message advises against it.
+
+    If a resend fails, do not restart the job, even after a `RetryableError`: the first attempt may have been applied.
+    Claim again and read to find out.
     """
 
     # Set only for a Redis script or pipeline, which can span several resources. It maps each resource to the stamp that
@@ -301,6 +319,7 @@ class OutcomeUnknown(ReceiverError):
         else:
             what = f"request {stamp.op}"
             advice = "send the same payload again with the stamp of this error, or claim again and read the resource"
+            advice += IF_RESEND_FAILS
         super().__init__(
             resource,
             f"{resource!r}: no confirmation from the store ({reason}). Whether {what} was applied is unknown; {advice}",

@@ -1,0 +1,65 @@
+"""Drills of docs/repair.md: the upper bound for tokens, and the resources that stay locked out."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import redis
+
+import zkfence
+from zkfence_receivers import FileReceiver, RedisReceiver, WrongNamespace
+
+from .tools.procedures import Operator, commands
+
+
+def test_epochs_stay_below_known_epoch_plus_locks_created_since(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+    def epoch(name: str, **options: bool) -> int:
+        with zkfence.FencedLock(zkfence_zk, name, namespace=zkfence_namespace, **options) as grant:
+            return grant.token.epoch
+
+    known = epoch("hourly")
+    created = [epoch(f"day-{n}") for n in range(5)] + [epoch(f"order-{n % 3}", temporary=True) for n in range(9)]
+    assert epoch("hourly") == known  # a recent token need not have a recent epoch
+    assert known < max(created) <= known + len(created)
+
+    (repair,) = commands("repair.md", "ZooKeeper was restored from an older copy")
+    Operator({"zk1:2181,zk2:2181,zk3:2181": f"{zkfence_ensemble.hosts} --namespace {zkfence_namespace}"}).run(repair)
+    existing = 1 + 5 + 3
+    assert 1_000_007 < epoch("new") <= 1_000_007 + existing + 1
+
+
+def test_only_data_key_keeps_redis_resource_locked_out(zkfence_ensemble, zkfence_zk, zkfence_namespace, zkfence_redis):
+    def lock(key: str) -> zkfence.FencedLock:
+        return zkfence.FencedLock(zkfence_zk, f"order-{key}", namespace=zkfence_namespace, temporary=True)
+
+    prefix = os.urandom(6).hex()
+    operator = Operator(
+        {
+            "zk1:2181,zk2:2181,zk3:2181": f"{zkfence_ensemble.hosts} --namespace {zkfence_namespace}",
+            "host=db.example dbname=shop": f"{zkfence_redis.url}?prefix={prefix}",
+        }
+    )
+    with redis.Redis.from_url(zkfence_redis.url) as client, RedisReceiver(client, prefix=prefix) as store:
+        with lock("data") as grant:
+            store.claim("order-data", grant).write(b"7")
+        with lock("total") as grant, (order := store.claim("order-total", grant)).pipeline() as pipeline:
+            pipeline.set(order.key("total"), "7")
+        adopt, retire, _ = commands("repair.md", "ZooKeeper was rebuilt")
+        operator.run(adopt)
+        operator.run(f"{retire} --all-upgraded")
+        with lock("total") as grant:
+            assert client.get(store.claim("order-total", grant).key("total")) == b"7"
+        with lock("data") as grant, pytest.raises(WrongNamespace):
+            store.claim("order-data", grant)
+
+
+def test_locked_out_file_is_imported_by_plain_copy(zkfence_zk, zkfence_namespace, tmp_path):
+    interim, adopted = (zkfence.FencedLock(zkfence_zk, "report-7", namespace=f"{zkfence_namespace}/{n}") for n in "ab")
+    (copy,) = commands("repair.md", "Resources that stay locked out")
+    with FileReceiver(tmp_path / "reports") as old, interim as grant:
+        (tmp_path / "reports" / "report-7").write_bytes(b"a report")
+        old.adopt("report-7", grant)  # the attribute of an adopted file names its lock, so a copy must not keep it
+    Operator({"/srv": str(tmp_path)}).run(copy)
+    with FileReceiver(tmp_path / "reports-new") as new, adopted as grant:
+        assert new.adopt("report-7", grant).read() == b"a report"
