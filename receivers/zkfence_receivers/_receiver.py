@@ -33,11 +33,13 @@ from .words import (
     OutcomeUnknown,
     ReceiverError,
     Refused,
+    RetryableError,
     StaleToken,
     Stamp,
     Stamps,
     StoreFailed,
     Token,
+    UnsafeStore,
     Verdict,
     ZkfenceError,
     admit,
@@ -99,8 +101,12 @@ class Receiver(ABC):
         """Apply one stamped write, in a service that receives stamps from its clients.
 
         A ``payload`` of ``None`` deletes the data. A retry with the same stamp and payload is applied only once.
+        If a retry fails, do not restart the job, even after a `RetryableError`: the first attempt may have been
+        applied. This method cannot tell whether a call is a retry, so it adds that warning to its errors as a note.
         """
-        return self._perform_timed(stamped_request(resource, payload, stamp))
+        request = stamped_request(resource, payload, stamp)
+        with retry_warning():
+            return self._perform_timed(request)
 
     def reset_mark(self, resource: str, *, expect: Token, to: Token, reason: str) -> Mark:
         """Lower a mark and return the new one. Use this to recover from a forged token that no grant can exceed.
@@ -251,6 +257,23 @@ def diagnosing(grants: Mapping[str, Claimant | Stamp]) -> Iterator[None]:
         if diagnosed is error:
             raise
         raise diagnosed from error
+
+
+def implies_unchanged(error: ZkfenceError) -> bool:
+    """Return whether ``error`` suggests that nothing was changed, unlike `AlreadyApplied` or `OutcomeUnknown`."""
+    rejected = isinstance(error, Refused | MarkCorrupt | UnsafeStore | RetryableError)
+    return rejected or not isinstance(error, ReceiverError)
+
+
+@contextmanager
+def retry_warning() -> Iterator[None]:
+    """Add a warning to the error of a possible retry. It keeps its class, which existing programs catch."""
+    try:
+        yield
+    except ZkfenceError as error:
+        if implies_unchanged(error):
+            error.add_note("If this was a retry, do not simply rerun the job. The first attempt may have been applied.")
+        raise
 
 
 class Handle:

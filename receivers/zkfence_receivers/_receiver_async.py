@@ -13,7 +13,7 @@ from typing import Final, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from . import _receiver as _blocking
-from ._receiver import Reply, Request, Reset, check_payload, grantless_read, stamped_request
+from ._receiver import Reply, Request, Reset, check_payload, grantless_read, retry_warning, stamped_request
 from ._request_events import timed_request
 from ._shared import _listeners
 from .words import (
@@ -65,7 +65,9 @@ class Receiver(ABC):
 
     async def apply_stamped(self, resource: str, payload: bytes | None, stamp: Stamp) -> Reply:
         """Apply one stamped write or deletion. See `zkfence_receivers.Receiver.apply_stamped`."""
-        return await self._perform_timed(stamped_request(resource, payload, stamp))
+        request = stamped_request(resource, payload, stamp)
+        with retry_warning():
+            return await self._perform_timed(request)
 
     async def reset_mark(self, resource: str, *, expect: Token, to: Token, reason: str) -> Mark:
         """Lower a mark while all workers are stopped. See `zkfence_receivers.Receiver.reset_mark`."""

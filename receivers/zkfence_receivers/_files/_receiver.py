@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO, Literal, TypeVar
 
 from .._mounts import check_file_system, is_read_only
-from .._receiver import ABSENT, EXISTED, Reply, Request, Reset, grantless_read
+from .._receiver import ABSENT, EXISTED, Reply, Request, Reset, grantless_read, retry_warning
 from .._shared._durations import Duration, seconds
 from .._shared._paths import local_path
 from .._streams._snapshot import Snapshot
@@ -160,7 +160,8 @@ class FileReceiver(VersionedReceiver):
 
     def apply_stamped_files(self, resource: str, changes: Mapping[str, bytes | None], stamp: Stamp) -> Reply:
         """Like `Receiver.apply_stamped`, for a folder. Map file names to contents, or to ``None`` to delete."""
-        return self._folders.apply(resource, changes, stamp)
+        with retry_warning():
+            return self._folders.apply(resource, changes, stamp)
 
     def mark(self, resource: str) -> Mark | None:
         return self._inspect(resource, _mark_of)

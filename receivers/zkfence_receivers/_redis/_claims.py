@@ -18,20 +18,10 @@ from contextlib import (
 )
 from typing import Final, NoReturn
 
+from .._receiver import implies_unchanged, retry_warning
 from .._receiver_async import turn_of
 from .._request_events import timed_request
-from ..words import (
-    Action,
-    MarkCorrupt,
-    Mode,
-    ReadOnlyStamp,
-    ReceiverError,
-    Refused,
-    RetryableError,
-    Stamps,
-    UnsafeStore,
-    ZkfenceError,
-)
+from ..words import Action, Mode, ReadOnlyStamp, ReceiverError, Stamps, ZkfenceError
 from ..words._stamp import is_numbered
 from ._keys import AllowedKeys
 from ._protocol import ResourceStamps, unknown_change
@@ -39,7 +29,6 @@ from ._protocol import ResourceStamps, unknown_change
 # The most resources that one pipeline or script can change. claims.lua stores all their marks with one MSET, which
 # takes two arguments per mark, and Redis's Lua can pass only about 8,000 arguments to a call.
 MAX_RESOURCES: Final = 3_900
-_FAILURES_OF_RETRY: Final = (Refused, MarkCorrupt, UnsafeStore, RetryableError)
 
 
 class Claims:
@@ -163,31 +152,25 @@ class Claims:
             stack.enter_context(timed_request(self._store, resource, Action.CHANGE, self._stamps[resource]))
 
     def retrying(self, stamps: ResourceStamps | None) -> AbstractContextManager[object]:
-        """Return a context manager that adjusts the errors of ``resend()`` or ``run_script(retry=…)``; see `_retrying`.
-
-        ``stamps`` are those of the first attempt. Pass ``None`` if this is not a retry, to leave errors unchanged.
-        """
-        return nullcontext() if stamps is None else self._retrying(stamps)
-
-    @contextmanager
-    def _retrying(self, stamps: ResourceStamps) -> Iterator[None]:
-        """Prevent the caller from taking a failed retry as proof that the change was never applied.
+        """Return a context manager that adjusts the errors of ``resend()`` or ``run_script(retry=…)``.
 
         Errors such as `StaleToken` normally mean that nothing was changed. That is true of the retry, but the first
         attempt may have been applied. If the change has several resources, such an error is therefore replaced with
-        `OutcomeUnknown`. If it has one, the error keeps its type, because programs written for earlier releases catch
-        that type, and a warning is attached with ``add_note``.
+        `OutcomeUnknown`. If it has one, the error only gets a warning.
+
+        ``stamps`` are those of the first attempt. Pass ``None`` if this is not a retry, to leave errors unchanged.
         """
+        if stamps is None:
+            return nullcontext()
+        return self._still_unknown(stamps) if self._others else retry_warning()
+
+    @contextmanager
+    def _still_unknown(self, stamps: ResourceStamps) -> Iterator[None]:
         try:
             yield
         except ZkfenceError as error:
-            if isinstance(error, ReceiverError) and not isinstance(error, _FAILURES_OF_RETRY):
-                # Leave errors such as `AlreadyApplied` and `OutcomeUnknown` as they are: they already tell the caller
-                # that the change was, or may have been, applied.
-                raise
-            if self._others:
+            if implies_unchanged(error):
                 raise unknown_change(stamps, f"the retry failed: {error}", error) from error
-            error.add_note("This was a retry. The first attempt may have been applied, so do not simply rerun the job.")
             raise
 
     def reject(self, why: str) -> NoReturn:

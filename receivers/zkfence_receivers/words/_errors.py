@@ -115,6 +115,9 @@ class RetryableError(ZkfenceError):
     The same applies to a job with a single change if its lock has ``raise_if_lost=True``, because leaving the lock's
     ``with`` block can then raise after that change was committed.
 
+    Do not restart the job if a resend after `OutcomeUnknown` raised this error, because the first attempt may have been
+    applied.
+
     Limit the number of attempts, because some causes, such as a missing table or permission, are permanent.
     """
 

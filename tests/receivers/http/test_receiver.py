@@ -112,6 +112,7 @@ def test_errors_round_trip_through_gateway(error: ZkfenceError) -> None:
     with serving(gateway(Failing())) as url, HttpReceiver(url) as receiver, pytest.raises(type(error)) as caught:
         receiver.apply_stamped("r", b"data", SENT)
     assert (type(caught.value), str(caught.value)) == (type(error), str(error))
+    vars(caught.value).pop("__notes__", [])  # added by apply_stamped
     assert vars(caught.value) == vars(error)
 
 
