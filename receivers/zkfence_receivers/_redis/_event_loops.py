@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from redis.asyncio.connection import ConnectionPool
+from redis.asyncio.connection import Connection, ConnectionPool
 from redis.asyncio.sentinel import SentinelConnectionPool
 
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ class ClientPool:
     """Wraps a client's pool and discards connections that belong to earlier event loops."""
 
     def __init__(self, pool: ConnectionPool) -> None:
+        _check_internals(pool, "_available_connections")
         self._pool = pool
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -65,6 +66,7 @@ class ClientPool:
 
 class NodePool:
     def __init__(self, node: ClusterNode) -> None:
+        _check_internals(node, "release" if hasattr(node, "release") else "_free")
         self.node = node
 
     async def get_connection(self) -> DriverConnection:
@@ -75,8 +77,18 @@ class NodePool:
 
     async def release(self, connection: DriverConnection) -> None:
         node = cast(Any, self.node)
-        release = getattr(node, "release", node._free.append)  # release() was added in redis-py 6.2
+        release = getattr(node, "release", None) or node._free.append  # release() was added in redis-py 6.2
         release(connection)
+
+
+def _check_internals(pool: object, pool_attribute: str) -> None:
+    """Raise TypeError if redis-py lacks a private name that this module needs, rather than fail during a request."""
+    for owner, name in (pool, pool_attribute), (Connection(), "_writer"):  # the constructor does not connect
+        if not hasattr(owner, name):
+            raise TypeError(
+                f"aio.RedisReceiver cannot use this version of redis-py, whose {type(owner).__name__} lacks {name}. "
+                "Upgrade zkfence, or use aio.in_threads() with a blocking RedisReceiver"
+            )
 
 
 def _is_in_other_loop(connection: DriverConnection) -> bool:

@@ -5,6 +5,10 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import re
+import shutil
+import subprocess
+import sys
 import warnings
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
@@ -336,6 +340,31 @@ def test_requests_follow_cluster_slot_migration(cluster: LocalRedisCluster) -> N
                 assert mark.written == 10 + steps
 
     asyncio.run(run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "name"),
+    [("server", "_writer"), ("server", "_available_connections"), ("cluster", "_writer"), ("cluster", "_free")],
+)
+def test_renamed_private_name_of_redis_py_fails_before_sending(kind, name, server, cluster, prefix, tmp_path):
+    copy = shutil.copytree(redis.__path__[0], tmp_path / "redis", ignore=shutil.ignore_patterns("__pycache__"))
+    for path in copy.rglob("*.py"):
+        path.write_bytes(re.sub(rb"\b%b\b" % name.encode(), b"_renamed", path.read_bytes()))
+    client, node = ("Redis", server) if kind == "server" else ("RedisCluster", cluster.nodes[0])
+    program = f"""
+import asyncio, sys
+sys.path.insert(0, {str(tmp_path)!r})
+import redis.asyncio
+from zkfence_receivers import Stamp, Token, aio
+client = redis.asyncio.{client}(host="127.0.0.1", port={node.port})
+asyncio.run(aio.RedisReceiver(client, prefix={prefix!r}).claim("r", Stamp(Token(7))))
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    needed = name != "_free" or not hasattr(ClusterNode, "release")
+    assert (f"lacks {name}" in ran.stderr) if needed else ran.returncode == 0, ran.stderr
+    with (server if kind == "server" else cluster).client() as direct:
+        assert direct.exists(f"{prefix}:{{r}}:mark") == (not needed)
 
 
 def test_cluster_works_with_older_redis_py(
