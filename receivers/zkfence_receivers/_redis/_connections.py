@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -9,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 from weakref import WeakSet
 
+from redis.crc import key_slot
 from redis.exceptions import (
     AskError,
     ClusterDownError,
@@ -37,6 +39,8 @@ if TYPE_CHECKING:
     from redis.retry import Retry
 
 T = TypeVar("T")
+
+log: Final = logging.getLogger("zkfence")
 
 ASKING: Final = pack(b"ASKING")
 _MAX_REDIRECTS: Final = 8
@@ -99,7 +103,11 @@ class Connections:
                 raise error.reason from None
             raise
         finally:
-            self.pool.release(pooled)
+            try:
+                self.pool.release(pooled)
+            except RedisError as error:
+                # redis-py sends AUTH here if a credential was renewed. A failure must not replace the outcome.
+                log.warning("could not return a Redis connection to its pool: %s", error)
 
     def _attempt(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
         try:
@@ -178,6 +186,9 @@ class ClusterConnections:
         self._client = cast(ClusterClient, client)
         self._options = options
         self._nodes: dict[str, Connections] = {}
+        # Addresses from MOVED responses, by slot. Reloading the topology instead could query a node that is down or has
+        # not learned of the move yet, and makes some versions of redis-py close connections that other tasks are using.
+        self._moved: dict[int, tuple[str, int]] = {}
 
     def masters(self) -> list[Connections]:
         with reading_topology():
@@ -192,15 +203,18 @@ class ClusterConnections:
                 connections = self._find(target, exchange.key)
                 return connections.execute(exchange, asking=target.ask_address is not None)
             except (RedisError, UnsafeStore) as error:
+                if isinstance(error, MovedError):
+                    self._moved[error.slot_id] = error.host, error.port
                 target = redirects.after(error)
                 time.sleep(target.pause)
 
     def _find(self, target: Target, key: bytes) -> Connections:
         with reading_topology():
             if target.refresh:
+                self._moved.clear()
                 self._client.nodes_manager.initialize()
-            if target.ask_address is not None:
-                host, port = target.ask_address
+            if not target.refresh and (address := target.ask_address or self._moved.get(key_slot(key))):
+                host, port = address
                 node = self._client.get_node(host=host, port=port)
                 if node is None:
                     raise ConnectionError(f"the cluster redirected to an unknown node: {host}:{port}")
@@ -262,10 +276,10 @@ class Redirects:
             return Target(refresh=isinstance(error, ClusterDownError), pause=pause)
         self._remaining -= 1
         if self._remaining > 0:
+            if isinstance(error, MovedError):  # a subclass of AskError
+                return Target()  # `ClusterConnections` has recorded the slot's new address
             if isinstance(error, AskError):
                 return Target(ask_address=(error.host, error.port))
-            if isinstance(error, MovedError):
-                return Target(refresh=True)
             # After a failover, the old master does not always respond with MOVED. It may be down (ConnectionError or
             # TimeoutError). Or it is now a replica, and the request fails before its command is sent: in the durability
             # check of a new connection (UnsafeStore), or while loading the Lua library (ReadOnlyError). So reload the

@@ -8,10 +8,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from weakref import WeakSet
 
-from redis.exceptions import ConnectionError, RedisError
+from redis.crc import key_slot
+from redis.exceptions import ConnectionError, MovedError, RedisError
 
 from ..words import ReceiverError, UnsafeStore
-from ._connections import ASKING, NotConnected, Redirects, Target, reading_topology
+from ._connections import ASKING, NotConnected, Redirects, Target, log, reading_topology
 from ._durability import DurabilityOptions
 from ._errors import ERROR_RESPONSES, closes_connection
 from ._event_loops import DriverConnection, NodePool, Pool
@@ -53,12 +54,16 @@ class Connections:
         except ReceiverError:
             raise  # all responses were read, so the connection is reusable
         except BaseException as error:
-            await connection.disconnect()
+            with suppress(RedisError):  # closing can time out, and ``error`` may report a partly applied change
+                await connection.disconnect()
             if isinstance(error, NotConnected):
                 raise error.reason from None
             raise
         finally:
-            await self.pool.release(connection)
+            try:
+                await self.pool.release(connection)
+            except RedisError as error:
+                log.warning("could not return a Redis connection to its pool: %s", error)
 
     async def _attempt(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
         try:
@@ -141,6 +146,7 @@ class ClusterConnections:
         self._client = client
         self._options = options
         self._nodes: dict[str, Connections] = {}
+        self._moved: dict[int, tuple[str, int]] = {}
 
     async def masters(self) -> list[Connections]:
         with reading_topology():
@@ -156,6 +162,8 @@ class ClusterConnections:
                 connections = await self._find(target, exchange.key)
                 return await connections.execute(exchange, asking=target.ask_address is not None)
             except (RedisError, UnsafeStore) as error:
+                if isinstance(error, MovedError):
+                    self._moved[error.slot_id] = error.host, error.port
                 target = redirects.after(error)
                 await asyncio.sleep(target.pause)
 
@@ -163,9 +171,10 @@ class ClusterConnections:
         with reading_topology():
             await self._client.initialize()  # no-op if already initialized
             if target.refresh:
+                self._moved.clear()
                 await self._client.nodes_manager.initialize()
-            if target.ask_address is not None:
-                host, port = target.ask_address
+            if not target.refresh and (address := target.ask_address or self._moved.get(key_slot(key))):
+                host, port = address
                 node = self._client.get_node(host=host, port=port)
                 if node is None:
                     raise ConnectionError(f"the cluster redirected to an unknown node: {host}:{port}")

@@ -32,6 +32,10 @@ ERROR_RESPONSES: Final = (ResponseError, AuthenticationError, AuthorizationError
 _CLUSTER: Final = "the server is a cluster node; use a redis.cluster.RedisCluster, or ?cluster=true in a store URL"
 FIND_MASTER: Final = "connect to the master, or retry if a failover is in progress"
 _MOVING: Final = "the cluster is moving the resource to another node; retry later"
+# A Sentinel client replaces a READONLY response with a ConnectionError that has this message. Its __context__ proves
+# nothing, because that may be any exception that the caller is handling. If redis-py rewords the message, the response
+# counts as lost, which is safe.
+_DEMOTED: Final = "The previous master is now a slave"
 
 # Error codes that guarantee that nothing was changed, with their explanations.
 _NOT_APPLIED: Final = {
@@ -57,6 +61,7 @@ _NOT_APPLIED: Final = {
 # Some servers embed the code in a script's error message or use different wording, and redis-py strips some codes.
 _CODE: Final = re.compile(r"\b(" + "|".join(_NOT_APPLIED) + r")\b")
 _PHRASES: Final = {
+    _DEMOTED: "READONLY",
     "invalid bulk length": "BULKLEN",
     "The user executing the script can't": "NOPERM",
     "ACL failure in script": "NOPERM",
@@ -97,7 +102,6 @@ def translate(resource: str, error: RedisError, *, in_doubt: bool) -> ReceiverEr
 
     ``in_doubt`` means that an attempt was sent but got no response.
     """
-    error = wrapped_readonly_error(error) or error
     text = str(error)
     if in_doubt or HALF_DONE in text:
         return None
@@ -121,10 +125,9 @@ def explain(error: Exception) -> str:
     return f"{next((cause for sign, cause in _CAUSES.items() if re.search(sign, both)), default)} ({text})"
 
 
-def wrapped_readonly_error(error: BaseException) -> ReadOnlyError | None:
-    """Return the READONLY error that redis-py wrapped in a connection error, if any."""
-    found = error.__context__
-    return found if isinstance(found, ReadOnlyError) else None
+def is_error_response(error: BaseException) -> bool:
+    """Return whether the server responded with ``error``, as opposed to not responding."""
+    return isinstance(error, ERROR_RESPONSES) or (isinstance(error, ConnectionError) and str(error) == _DEMOTED)
 
 
 def is_unknown_or_denied(error: Exception) -> bool:

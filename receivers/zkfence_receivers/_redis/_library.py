@@ -18,7 +18,7 @@ from ._errors import is_unknown_or_denied
 from ._wire import CommandBatch, Steps, pack
 
 PROTOCOL: Final = 1
-REVISION: Final = 10  # increment when the Lua code's behaviour changes; clients replace older revisions
+REVISION: Final = 10  # increment when a function's behaviour changes; clients replace older revisions
 NAME: Final = f"zkfence_{PROTOCOL}"  # the library's name, and the prefix of its function names
 FLOORS_SINCE: Final = 10  # the first revision that enforces floors for every user
 WITH_FLOORS: Final = "_with_floors"  # suffix of function aliases that exist only in revisions that enforce floors
@@ -51,7 +51,10 @@ local function define(action, flags, call)
   end
 end
 """
-_RUN: Final = "return wanted(KEYS, ARGV)\n"
+# Clients of other releases never see this wrapped reply, because a script is selected by the hash of its source.
+_RUN: Final = """local reply = wanted(KEYS, ARGV)
+return not_rewritten and {'not-rewritten', not_rewritten, reply} or reply
+"""
 _REVISION: Final = re.compile(rb"#!lua name=\w+\n-- revision (\d{1,9})\n")
 
 

@@ -26,9 +26,10 @@ from ..words import (
     digest_of,
 )
 from ..words._errors import ReadOnlyServer
+from ..words._refusals import IF_RESEND_FAILS
 from ..words._stamp import is_numbered
 from ._durability import DurabilityOptions, read_max_value_size
-from ._errors import ERROR_RESPONSES, FIND_MASTER, HALF_DONE, explain, translate, wrapped_readonly_error
+from ._errors import FIND_MASTER, HALF_DONE, explain, is_error_response, translate
 from ._keys import Keys, floors_key, unencoded_mark
 from ._library import SCRIPTS, Script
 from ._server import ServerState
@@ -92,7 +93,7 @@ class Exchange(ABC, Generic[T]):
         try:
             received = yield CommandBatch(packed, count, checked=checked)
         except BaseException as error:
-            if not isinstance(error, ERROR_RESPONSES) and wrapped_readonly_error(error) is None:
+            if not is_error_response(error):
                 self.in_doubt = True
             raise
         return received
@@ -138,6 +139,9 @@ class Call(Exchange[T]):
             if isinstance(rejection, UnsafeStore):
                 raise rejection from response
             raise response
+        if isinstance(response, list) and response[:1] == [b"not-rewritten"]:
+            # This retry wrote nothing, so its WAIT may have succeeded although no replica has the first attempt.
+            self._confirmations, response = [ResponseError(response[1].decode(errors="replace"))], response[2]
         if not is_response_to(response, self._action):
             # An interrupted request left its response unread on this connection. Ours is still pending.
             self.in_doubt = True
@@ -239,6 +243,7 @@ def unknown_change(stamps: ResourceStamps, reason: str, cause: Exception | None)
         advice = "do not send it again, because it has no request number; read the keys"
     elif cause is None or isinstance(cause, StoreFailed | UnsafeStore):
         advice = "repeat run_script() with retry=error, or call the pipeline's resend(); either applies it at most once"
+        advice += IF_RESEND_FAILS
     else:
         advice = "another retry cannot find that out; acquire the locks again if necessary, claim, and read the keys"
     resource, stamp = next(iter(stamps.items()))

@@ -394,6 +394,10 @@ local function floor_of(mark_key, lock)
   return highest, failed
 end
 
+-- The error, if a duplicate's mark could not be rewritten. Only scripts report it (see _library.py): a server that
+-- rejects writes refuses to start a function, but runs a script up to its first write.
+local not_rewritten
+
 local function judge_in_full(action, keys, argv, unencoded)
   local request, refused = read_request(action, keys, argv)
   if refused then
@@ -424,7 +428,8 @@ local function judge_in_full(action, keys, argv, unencoded)
   local verdict, after = admit(mark, request, data_present)
   if verdict == 'duplicate' then
     -- Rewrite the mark so that a following WAIT, which is per connection, also covers the first attempt.
-    redis.pcall('SET', keys[1], mark.text)
+    redis.pcall('PERSIST', keys[1]) -- after its first write, a script may exceed maxmemory
+    not_rewritten = error_of(redis.pcall('SET', keys[1], mark.text))
   end
   if verdict == 'stale-token' and not mark then
     return nil, {verdict, false, request.floor}

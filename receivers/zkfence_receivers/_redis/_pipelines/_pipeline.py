@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self
@@ -25,6 +26,7 @@ class PipelineBase(Recorder):
         super().__init__(claims.allowed, encoder)
         self._claims = claims
         self._undo_limit = undo_limit
+        self._pid = os.getpid()
         self._sent: Change | None = None
         self._results: list[Any] | None = None
 
@@ -56,6 +58,9 @@ class PipelineBase(Recorder):
         return self._sent
 
     def _previous_request(self) -> Change:
+        # A resend is allowed after the lock was lost or released, so check the grants only to raise ForkedError.
+        if self._pid != os.getpid():
+            self._claims.check()
         if self._sent is None:
             self._reject("cannot resend a pipeline that was never sent")
         if not all(map(is_numbered, self._sent.stamps.values())):
@@ -98,9 +103,12 @@ class Pipeline(PipelineBase):
         Raises `AlreadyApplied` if the first attempt succeeded but its results were not stored, because they exceeded
         256 bytes.
 
-        If the retry is rejected or cannot be carried out, the first attempt may still have been applied. If the
-        pipeline was created without ``also=``, you get the retry's own error, such as `OutOfOrder` if a later request
-        of the grant has been accepted. With ``also=``, you get `OutcomeUnknown` again.
+        If the retry is rejected or cannot be carried out, the first attempt may still have been applied, so do not
+        restart the job, even after a `RetryableError`. If the pipeline was created without ``also=``, you get the
+        retry's own error, such as `OutOfOrder` if a later request of the grant has been accepted. With ``also=``, you
+        get `OutcomeUnknown` again.
+
+        This also works after the lock was released. In a child forked from the holder, it raises ``ForkedError``.
         """
         request = self._previous_request()
         with self._claims.retrying(request.stamps), self._claims.turn():

@@ -34,7 +34,10 @@ class Pipeline(PipelineBase):
                 self._store_results(await self._perform(self._request()))
 
     async def resend(self) -> list[Any]:
-        """Retry after `OutcomeUnknown` or a cancellation. Results and errors are those of the blocking pipeline."""
+        """Retry after `OutcomeUnknown` or a cancellation. Results and errors are those of the blocking pipeline.
+
+        If the retry fails, do not restart the job: the first attempt may have been applied.
+        """
         request = self._previous_request()
         with self._claims.retrying(request.stamps):
             async with self._claims.async_turn():

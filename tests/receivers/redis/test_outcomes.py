@@ -1,0 +1,189 @@
+"""An applied change is never reported as retryable, nor an unreplicated one as confirmed."""
+
+import asyncio
+import os
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+import redis
+import redis.asyncio
+
+import zkfence
+from tests.tools.lossy_proxy import Proxy
+from tests.tools.tiers import slow
+from tests.tools.waiting import TIMEOUT
+from zkfence.testing import MemoryZooKeeper
+from zkfence_receivers import OutcomeUnknown, RedisReceiver, RetryableError, StaleToken, StoreFailed, UnsafeStore, aio
+from zkfence_receivers.conformance import Grant, stamp
+from zkfence_receivers.testing import LocalRedis, LocalRedisSentinel
+
+from .test_switchover import demoted
+from .tools.backends import WITHOUT_FUNCTIONS
+from .tools.wire import valkey
+
+COUNT = "return redis.call('INCR', KEYS[1])"
+
+
+@pytest.fixture
+def direct(server):
+    with server.client() as client:
+        client.flushall()
+        yield client
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def worker(request, server, direct):
+    """A handle whose client connects through a proxy and does not retry. ``result`` completes a call."""
+    with Proxy(server.port) as proxy, asyncio.Runner() as loop:
+        url = f"redis://127.0.0.1:{proxy.port}"
+        if request.param == "blocking":
+            client = redis.from_url(url)
+            store, result, close = RedisReceiver(client), lambda value: value, client.close
+        else:
+            client = redis.asyncio.from_url(url)
+            store, result, close = aio.RedisReceiver(client), loop.run, client.aclose
+        handle = result(store.claim("r", Grant(7)))
+        yield SimpleNamespace(handle=handle, result=result, proxy=proxy, pool=client.connection_pool)
+        result(close())
+
+
+def then_time_out(method):
+    """Wrap a blocking or asyncio method so that it raises after it has done its work."""
+
+    async def finish(pending):
+        await pending
+        raise redis.TimeoutError("cleanup timed out")
+
+    def call(*args, **options):
+        if pending := method(*args, **options):
+            return finish(pending)
+        raise redis.TimeoutError("cleanup timed out")
+
+    return call
+
+
+def test_failure_to_release_connection_does_not_replace_outcome(worker, direct, monkeypatch, caplog):
+    monkeypatch.setattr(worker.pool, "release", then_time_out(worker.pool.release))
+    assert worker.result(worker.handle.run_script(COUNT, ["n"])) == 1
+    assert "cleanup timed out" in caplog.text
+    RedisReceiver(direct).claim("r", Grant(8))
+    with pytest.raises(StaleToken):
+        worker.result(worker.handle.write(b"late"))
+
+
+def test_failure_to_disconnect_does_not_hide_partial_change(server, direct, monkeypatch):
+    RedisReceiver(direct).claim("r", stamp(7)).write(b"data")
+    direct.execute_command("ACL", "SETUSER", "no-set", "on", "nopass", "~*", "+@all", "-set")
+
+    async def delete():
+        async with redis.asyncio.Redis(port=server.port, username="no-set", password="-") as client:
+            with monkeypatch.context() as patch:
+                patch.setattr(
+                    redis.asyncio.Connection, "disconnect", then_time_out(redis.asyncio.Connection.disconnect)
+                )
+                await aio.RedisReceiver(client).apply_stamped("r", None, stamp(7, op=9))
+
+    with pytest.raises(OutcomeUnknown):
+        asyncio.run(delete())
+    assert not direct.exists("zkfence:{r}:data")
+
+
+def test_lost_response_is_unknown_while_caller_handles_readonly_error(worker, direct):
+    worker.result(worker.handle.run_script(COUNT, ["n"]))
+    worker.proxy.lose_reply("EVALSHA")
+    try:
+        raise redis.ReadOnlyError("an earlier command reached a replica")
+    except redis.ReadOnlyError:
+        with pytest.raises(OutcomeUnknown, match="do not restart the job"):
+            worker.result(worker.handle.run_script(COUNT, ["n"]))
+    assert direct.get("n") == b"2"
+
+
+@pytest.mark.slow
+def test_readonly_response_through_sentinel_is_retryable():
+    with LocalRedisSentinel() as setup:
+        sentinel = redis.Sentinel([("127.0.0.1", setup.port)])
+        with sentinel.sentinels[0], sentinel.master_for(setup.name) as client:
+            handle = RedisReceiver(client, durability="asserted").claim("r", stamp(7, None))
+            with demoted(setup.master), pytest.raises(UnsafeStore) as caught:
+                handle.write(b"data")
+    assert isinstance(caught.value, RetryableError)
+
+
+@pytest.fixture(scope="module", params=["redis", "valkey"])
+def replicated(request):
+    binary = valkey() if request.param == "valkey" else None
+    with (
+        LocalRedis(executable=binary, config={"repl-diskless-sync-delay": 0}) as master,
+        LocalRedis(executable=binary, config={"replicaof": f"{master.host} {master.port}"}) as replica,
+        master.client() as admin,
+    ):
+        admin.execute_command("ACL", "SETUSER", "scripts", *WITHOUT_FUNCTIONS)
+        yield master, replica
+
+
+@contextmanager
+def configured(server, name, value):
+    with server.client() as admin:
+        admin.config_set(name, value)
+        try:
+            yield
+        finally:
+            admin.config_set(name, 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("user", ["scripts", "default"])
+@pytest.mark.parametrize("setting", ["min-replicas-to-write", "maxmemory"])
+def test_retry_on_master_that_rejects_writes_is_confirmed_only_by_replica(replicated, setting, user):
+    master, replica = replicated
+
+    def send(op, **options):
+        with master.client(username=user, password="-") as client:  # WAIT counts per connection, so use a new one
+            store = RedisReceiver(client, durability="asserted", **options)
+            return store.apply_stamped(f"{setting}-{user}", b"data", stamp(7, op=op))
+
+    send(1, replicas=1, replicas_timeout=TIMEOUT)
+    replica.pause()
+    try:
+        send(2)
+        with configured(master, setting, 2), pytest.raises(OutcomeUnknown if user == "scripts" else StoreFailed):
+            send(2, replicas=1, replicas_timeout=0.05)
+    finally:
+        replica.resume()
+    if user == "scripts":  # the server does not even start a function
+        with configured(master, setting, 2):
+            assert send(2).duplicate
+        with configured(master, "maxmemory", 2):
+            assert send(2, replicas=1, replicas_timeout=TIMEOUT).duplicate
+    assert send(2, replicas=1, replicas_timeout=TIMEOUT).duplicate
+
+
+def test_retry_that_cannot_rewrite_mark_does_not_trust_wait(server, direct):
+    direct.execute_command("ACL", "SETUSER", "scripts", *WITHOUT_FUNCTIONS)
+    with server.client(username="scripts", password="-") as client:
+        RedisReceiver(client).apply_stamped("r", b"data", stamp(7))
+        with configured(server, "min-replicas-to-write", 1):
+            assert RedisReceiver(client).apply_stamped("r", b"data", stamp(7)).duplicate
+            with pytest.raises(OutcomeUnknown, match="NOREPLICAS"):
+                RedisReceiver(client, replicas=1, replicas_timeout=0.01).apply_stamped("r", b"data", stamp(7))
+
+
+@pytest.mark.parametrize("names", ["a", *slow("ab")])
+def test_resend_fails_in_forked_child_but_works_after_release(direct, names):
+    store = RedisReceiver(direct)
+    with MemoryZooKeeper() as keeper, zkfence.connect(keeper.hosts, session_timeout=60) as zk:
+        with zkfence.FencedLock(zk, "stock") as grant:
+            first, *others = (store.claim(name, grant) for name in names)
+            with first.pipeline(also=others) as pipe:
+                pipe.incr("n")
+            if not (child := os.fork()):
+                try:
+                    pipe.resend()
+                except zkfence.ForkedError:
+                    os._exit(0)
+                finally:
+                    os._exit(1)
+            assert os.waitpid(child, 0)[1] == 0
+        assert pipe.resend() == [1]
