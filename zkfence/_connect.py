@@ -22,6 +22,7 @@ from zkfence_receivers._shared._settings_text import boolean
 
 from ._client._client import Client
 from ._client._credentials import CredentialReloader
+from ._client._kerberos import KerberosFailed
 from ._client._socket import Stopped
 from ._client._tls import File
 from ._config._arguments import arguments_of, check_arguments
@@ -140,6 +141,11 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
         client.start(timeout=config.connect_timeout)
     except (KazooTimeoutError, AuthFailedError, ConnectionLoss, SessionExpiredError) as error:
         failures = client._failures
+        for server, failure in failures.items():
+            if isinstance(failure, KerberosFailed):
+                # If an explicit principal has no ticket yet, existing programs wait for it by catching NotConnected.
+                kind = AccessDenied if isinstance(failure.__cause__, AuthFailedError) else NotConnected
+                raise kind(f"cannot authenticate to ZooKeeper at {server}: {failure}") from error
         cause = next(reversed(failures.values()), error)
         if isinstance(error, AuthFailedError) or isinstance(cause, AuthFailedError | SessionClosedRequireSaslError):
             hint = _FIPS_HINT if config.sasl and config.sasl["mechanism"] == "DIGEST-MD5" else ""

@@ -124,12 +124,19 @@ def test_reconnects_to_restored_server_requiring_authentication(monkeypatch, tmp
         client.stop()
 
 
-def test_interrupted_check_for_rollback_does_not_lower_last_zxid():
+@pytest.mark.parametrize("step", ["sasl", "ping"])
+def test_interrupted_check_for_rollback_does_not_lower_last_zxid(step):
     """With a restored server's zxid, the next attempt would resume the restored session instead of closing it."""
     connection = MagicMock()
     client = connection.client = zkfence.Client("127.0.0.1:9")
     client.last_zxid = 100
-    connection._authenticate_with_sasl.side_effect = lambda *_: setattr(client, "last_zxid", 7)  # as kazoo does
+
+    def authenticate(*_):
+        client.last_zxid = 7  # as kazoo does
+        if step == "sasl":
+            raise ConnectionDropped
+
+    connection._authenticate_with_sasl.side_effect = authenticate
     connection._invoke.side_effect = [(SimpleNamespace(time_out=30_000), None), ConnectionDropped()]
 
     with pytest.raises(ConnectionDropped):

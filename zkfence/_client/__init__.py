@@ -8,6 +8,7 @@
 - ``_result``: waiting for one response.
 - ``_socket``: connecting with a timeout, and buffering.
 - ``_tls``: loading certificates. ``_credentials``: reloading certificates and secret files for each connection.
+- ``_kerberos``: recognizing local Kerberos failures.
 - ``_outage``: logging while disconnected, and abandoning a session.
 - ``_session_timeout``: the timeout that the servers granted.
 - ``_containers``: container nodes in transactions.

@@ -28,6 +28,7 @@ from kazoo.protocol.serialization import Auth, Create2, Delete, GetChildren2, Ge
 from .. import _clock
 from ._credentials import CredentialReloader
 from ._handler import WakeupSocketpair
+from ._kerberos import KerberosFailed, fetch_ticket, kerberos_errors
 from ._outage import Outage, abandon_session
 from ._server_search import SearchingConnection
 from ._socket import BufferedSocket, new_poller
@@ -43,6 +44,8 @@ class StoppableConnection(SearchingConnection):
     """A kazoo connection that stops in bounded time, and abandons a session that the servers can no longer resume."""
 
     _close_on_exit = False
+    _has_connected = False  # since the client was started
+    _needs_ticket = False  # Kerberos has failed since the last connection
     credentials: CredentialReloader | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -86,6 +89,7 @@ class StoppableConnection(SearchingConnection):
             super().zk_loop()
         finally:
             self._outage = Outage(self.client)  # the client may be restarted
+            self._has_connected = self._needs_ticket = False
             if self._close_on_exit:
                 super().close()
 
@@ -100,7 +104,17 @@ class StoppableConnection(SearchingConnection):
         if self.credentials is not None and self._last is not None:  # on the first attempt they were just loaded
             self.credentials.reload(self)
         try:
+            # The handshake renews the session before the client authenticates. Repeating it without a ticket would keep
+            # the session's locks held indefinitely, by a client that cannot release them.
+            if self._needs_ticket:
+                fetch_ticket(host, self.sasl_options)
             timeouts = self._connect_or_end_session(host, hostip, port)
+        except KerberosFailed as error:
+            self._failed(host, port, error)
+            if not self._has_connected:  # probably a configuration error, so make kazoo close the client
+                raise AuthFailedError(str(error)) from error
+            self._needs_ticket = True
+            raise
         except SessionClosedRequireSaslError as error:  # kazoo's thread would crash on this exception
             raise AuthFailedError("the server rejected the SASL credentials") from error
         except AuthFailedError as error:
@@ -111,7 +125,12 @@ class StoppableConnection(SearchingConnection):
                 raise error.__cause__ from None
             raise
         self._outage.finish(f"{host}:{port}")
+        self._has_connected, self._needs_ticket = True, False
         return timeouts
+
+    def _authenticate_with_sasl(self, host: str, timeout: float) -> None:
+        with kerberos_errors():
+            super()._authenticate_with_sasl(host, timeout)
 
     def _connect_or_end_session(self, host: str, hostip: str, port: int) -> tuple[float, float]:
         try:
@@ -125,7 +144,9 @@ class StoppableConnection(SearchingConnection):
     def _failed(self, host: str, port: int, error: Exception) -> None:
         super()._failed(host, port, error)
         is_tls_error = isinstance(error.__context__, SSLError) and not isinstance(error.__context__, SSLEOFError)
-        self._outage.record_failure(f"{host}:{port}: {error}", is_tls_error=is_tls_error)
+        # TLS and Kerberos errors often last until an operator acts.
+        is_notable = is_tls_error or (self._has_connected and isinstance(error, KerberosFailed))
+        self._outage.record_failure(f"{host}:{port}: {error}", is_notable=is_notable)
 
 
 class BatchingConnection(StoppableConnection):

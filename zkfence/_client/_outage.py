@@ -28,7 +28,7 @@ class Outage:
         self._client = client
         self._since: float | None = None
         self._next_log_at = -math.inf
-        self._is_logged = self._has_tls_error = False
+        self._is_logged = self._has_notable = False
 
     @property
     def seconds(self) -> float:
@@ -40,11 +40,11 @@ class Outage:
             if not self._client._session_id:  # at startup, the caller gets an exception instead
                 self._next_log_at = self._since + _LOG_INTERVAL
 
-    def record_failure(self, reason: str, *, is_tls_error: bool = False) -> None:
-        """Record a lost connection or failed attempt. TLS errors are rarely transient, so the first is logged early."""
+    def record_failure(self, reason: str, *, is_notable: bool = False) -> None:
+        """Record a lost connection or failed attempt. The first notable failure of an outage is logged early."""
         self.start()
-        is_urgent = is_tls_error and not self._has_tls_error and bool(self._client._session_id)
-        self._has_tls_error |= is_tls_error
+        is_urgent = is_notable and not self._has_notable and bool(self._client._session_id)
+        self._has_notable |= is_notable
         if (is_urgent or time.monotonic() >= self._next_log_at) and not self._client._stopped.is_set():
             self._next_log_at = time.monotonic() + _LOG_INTERVAL
             self._is_logged = True
@@ -55,7 +55,7 @@ class Outage:
         self._next_log_at = time.monotonic() + _QUIET_PERIOD if self._is_logged else -math.inf
         if self._is_logged:
             self._client.logger.warning("reconnected to ZooKeeper after %.0f s: %s", self.seconds, server)
-        self._since, self._is_logged, self._has_tls_error = None, False, False
+        self._since, self._is_logged, self._has_notable = None, False, False
 
     @property
     def outlasts_session(self) -> bool:
@@ -85,10 +85,12 @@ def abandon_session(connection: ConnectionHandler, host: str, address: tuple[str
     if response.time_out > 0:
         seen = client.last_zxid
         if connection.sasl_options is not None:  # a server may reject even a ping from an unauthenticated client
-            connection._authenticate_with_sasl(host, timeout)
+            try:
+                connection._authenticate_with_sasl(host, timeout)
+            finally:  # kazoo adopts this server's zxid, with which the next attempt would resume the session
+                client.last_zxid = seen
         for scheme, credential in list(client.auth_data):
             connection._invoke(timeout, Auth(0, scheme, credential), xid=AUTH_XID)
-        client.last_zxid = seen
         if (connection._invoke(timeout, PingInstance, xid=PING_XID) or 0) >= seen:
             raise ConnectionDropped("the server has just started serving")  # the next attempt resumes the session
         with suppress(Exception):  # if closing fails, the session expires anyway
