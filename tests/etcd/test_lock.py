@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import threading
 import time
@@ -57,6 +58,13 @@ def unique_lock(client: EtcdClient, **options: Any) -> EtcdLock:
 
 def call_etcd(client: EtcdClient, method: str, **request: object) -> Any:
     return client.ask(method, request, now() + TIMEOUT)
+
+
+def enable_authentication(client: EtcdClient) -> None:
+    call_etcd(client, "auth/user/add", name="root", password="secret")
+    call_etcd(client, "auth/role/add", name="root")
+    call_etcd(client, "auth/user/grant", user="root", role="root")
+    call_etcd(client, "auth/enable")
 
 
 def in_thread(call: Any) -> threading.Thread:
@@ -407,9 +415,15 @@ def test_lost_response_is_retried_safely(lock: EtcdLock, method: str, monkeypatc
 
 
 @pytest.mark.parametrize(
-    ("code", "message"), [(2, "raft proposal dropped"), (9, "etcdserver: not leader"), (14, "etcdserver: no leader")]
+    ("code", "message"),
+    [
+        (2, "raft proposal dropped"),
+        (9, "etcdserver: not leader"),
+        (14, "etcdserver: no leader"),
+        (9, "etcdserver: rpc not supported for learner"),  # as in 3.6; earlier versions use code 14
+    ],
 )
-def test_requests_are_retried_during_leader_change(
+def test_requests_are_retried_during_leader_or_member_change(
     zkfence_etcd: LocalEtcd, code: int, message: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with EtcdClient([zkfence_etcd.endpoint] * 3, user="worker") as client:
@@ -506,10 +520,7 @@ def test_authentication_with_user_and_password(zkfence_etcd: LocalEtcd) -> None:
         zkfence_etcd.client(user="root", password="wrong") as wrong_password,
     ):
         with unique_lock(root):  # authentication is still disabled here
-            call_etcd(root, "auth/user/add", name="root", password="secret")
-            call_etcd(root, "auth/role/add", name="root")
-            call_etcd(root, "auth/user/grant", user="root", role="root")
-            call_etcd(root, "auth/enable")
+            enable_authentication(root)
         try:
             with unique_lock(root):
                 pass
@@ -527,13 +538,46 @@ def test_grant_survives_etcd_auth_change(tmp_path: Path) -> None:
     # unlike simple tokens, JWTs are invalidated by every auth change
     options = [f"--auth-token=jwt,sign-method=HS256,priv-key={secret}"]
     with LocalEtcd(options=options) as server, server.client(user="root", password="secret") as root:
-        call_etcd(root, "auth/user/add", name="root", password="secret")
-        call_etcd(root, "auth/role/add", name="root")
-        call_etcd(root, "auth/user/grant", user="root", role="root")
-        call_etcd(root, "auth/enable")
+        enable_authentication(root)
         with server.client(user="root", password="secret") as worker, unique_lock(worker) as grant:
             call_etcd(root, "auth/role/add", name="another")
             assert [each.token for each in EtcdLock(worker, grant.lock_name).contenders()] == [grant.token]
+
+
+@pytest.mark.slow
+def test_request_is_retried_if_another_thread_logs_in_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    def respond_late(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        rejection = worker._post(*arguments)
+        in_thread(lock.contenders).join()
+        return rejection
+
+    with LocalEtcd() as server, server.client(user="root", password="secret") as worker:
+        lock = unique_lock(worker)
+        enable_authentication(worker)
+        monkeypatch.setattr(worker, "_post", respond_late)
+        assert lock.contenders() == []
+
+
+@pytest.mark.slow
+def test_logged_in_worker_recovers_after_etcd_is_rebuilt(tmp_path: Path) -> None:
+    with (
+        LocalEtcd(options=[f"--data-dir={tmp_path}/data"]) as server,
+        server.client(user="root", password="secret") as worker,
+    ):
+        lock = unique_lock(worker)
+        for _ in range(30):  # advance the Raft index beyond what the new cluster will reach
+            lock.acquire().release()
+        enable_authentication(worker)
+        lock.acquire().release()
+
+        server.kill()
+        shutil.rmtree(tmp_path / "data")
+        server.restart()
+        with server.client() as operator:
+            enable_authentication(operator)
+
+        lock.acquire(timeout=TIMEOUT).release()
 
 
 def test_watch_on_compacted_revision_returns_before_timeout(etcd: EtcdClient) -> None:

@@ -31,6 +31,9 @@ _log: Final = get_logger()
 _PORT: Final = 2379
 _REQUEST_TIMEOUT: Final = 5.0  # seconds without a response before failing over to the next server
 _RETRY_DELAY: Final = 0.2  # seconds, after all servers were tried
+# Seconds for which all servers must fail before the client logs in again. etcd hashes the password slowly on purpose,
+# so a request that merely had little time left must not cost the next one a login.
+_LOGIN_AFTER: Final = 0.5
 _CLOSE_TIMEOUT: Final = 2.0  # seconds for close() to revoke leases
 CLOSED: Final = "the EtcdClient is closed"
 
@@ -42,7 +45,11 @@ _UNAUTHENTICATED: Final = 16
 # CANCELLED, UNKNOWN ("raft proposal dropped"), DEADLINE_EXCEEDED, INTERNAL (a broken stream), UNAVAILABLE
 _TRANSIENT_CODES: Final = frozenset({1, 2, 4, 13, 14})
 # These errors are matched by message, because their status codes are ambiguous.
-_TRANSIENT_MESSAGES: Final = ("etcdserver: not leader", "etcdserver: too many requests")
+_TRANSIENT_MESSAGES: Final = (
+    "etcdserver: not leader",
+    "etcdserver: too many requests",
+    "etcdserver: rpc not supported for learner",
+)
 _NO_USER: Final = "etcdserver: user name is empty"  # returned once authentication is enabled
 _OLD_TOKEN: Final = "revision of auth store is old"  # a JWT is invalidated by any change to a user or role
 
@@ -137,6 +144,7 @@ class EtcdClient:
         deadline, `AccessDenied` or `EtcdFailed`.
         """
         failure: Exception | None = None
+        started = now()
         for attempt in itertools.count():
             if self._is_closed and method != "lease/revoke":  # after close(), a waiter must not create a new lease
                 raise NotConnected(CLOSED)
@@ -144,6 +152,7 @@ class EtcdClient:
             if left <= 0:
                 raise NotConnected(f"no etcd server responds ({self!r}): {failure}") from failure
             index, untried = self._server_index, len(self._connections) - attempt % len(self._connections)
+            token = self._token
             try:
                 return _interruptibly(self._request_once, method, request, min(_REQUEST_TIMEOUT, left / untried))
             except ClosedPoolError:
@@ -153,19 +162,16 @@ class EtcdClient:
             except EtcdFailed as error:
                 if error.code == unless:
                     return None
-                text = str(error)
-                if error.code == _UNAUTHENTICATED or _OLD_TOKEN in text or (self._token == "" and _NO_USER in text):
-                    self._token = None  # the auth token has expired
-                elif _NO_USER in text:
-                    raise AccessDenied("etcd requires authentication: pass user= and password= to EtcdClient") from None
-                else:
-                    raise
-                failure = error
+                raise
             if self._server_index == index:  # another thread may have failed over already
                 self._server_index += 1
             if attempt == len(self._connections):
                 _log.warning("no etcd server responds (%r): %s", self, failure)
             if untried == 1:
+                # An auth token contains the Raft index of its login, and etcd does not respond until it has reached
+                # that index. A restored or rebuilt cluster starts again from a low one.
+                if now() - started >= _LOGIN_AFTER:
+                    self._discard_token(token)
                 time.sleep(max(0.0, min(_RETRY_DELAY, until - now())))
         raise AssertionError
 
@@ -178,7 +184,7 @@ class EtcdClient:
         request = {"create_request": {"key": key, "start_revision": str(revision), "filters": ["NOPUT"]}}
         with (
             contextlib.suppress(HTTPError, ValueError),  # a proxy's response may not be JSON
-            self._post("watch", request, until - now(), stream=True) as response,
+            self._post("watch", request, until - now(), self._token, stream=True) as response,
         ):
             for message in response:
                 result = json.loads(message).get("result", {})
@@ -189,13 +195,27 @@ class EtcdClient:
         time.sleep(max(0.0, min(_RETRY_DELAY, until - now())))
 
     def _request_once(self, method: str, request: Mapping[str, object], timeout: float) -> Any:
-        if self._login is not None and self._token is None:
-            self._token = self._log_in(self._login, timeout)
-        return _parse_response(self._post(method, request, timeout))
+        token = self._token  # other threads can replace it, and an error refers to the one that was sent
+        if self._login is not None and token is None:
+            token = self._token = self._log_in(self._login, timeout)
+        try:
+            return _parse_response(self._post(method, request, timeout, token))
+        except EtcdFailed as error:
+            text = str(error)
+            if error.code == _UNAUTHENTICATED or _OLD_TOKEN in text or (token == "" and _NO_USER in text):
+                self._discard_token(token)
+                raise HTTPError(text) from error
+            if _NO_USER in text:
+                raise AccessDenied("etcd requires authentication: pass user= and password= to EtcdClient") from None
+            raise
+
+    def _discard_token(self, token: str | None) -> None:
+        if self._token == token:  # another thread may have logged in again already
+            self._token = None
 
     def _log_in(self, login: Mapping[str, object], timeout: float) -> str:
         try:
-            token: str = _parse_response(self._post("auth/authenticate", login, timeout))["token"]
+            token: str = _parse_response(self._post("auth/authenticate", login, timeout, None))["token"]
         except EtcdFailed as error:
             if error.code == FAILED_PRECONDITION:  # authentication is not enabled yet
                 return ""
@@ -203,14 +223,14 @@ class EtcdClient:
         return token
 
     def _post(
-        self, method: str, request: Mapping[str, object], timeout: float, *, stream: bool = False
+        self, method: str, request: Mapping[str, object], timeout: float, token: str | None, *, stream: bool = False
     ) -> urllib3.BaseHTTPResponse:
         self._connect()
         return self._connections[self._server_index % len(self._connections)].request(
             "POST",
             f"/v3/{method}",
             body=json.dumps(request),
-            headers={"Authorization": self._token} if self._token else {},
+            headers={"Authorization": token} if token else {},
             timeout=max(timeout, 0.001),
             retries=False,
             preload_content=not stream,
