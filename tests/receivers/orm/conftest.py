@@ -8,6 +8,7 @@ from tests.tools.lossy_proxy import Proxy
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.orms import SETUPS, in_tiers, name_of
+from .tools.programs import runner
 
 
 @pytest.fixture(params=in_tiers(SETUPS), ids=name_of)
@@ -50,3 +51,8 @@ def open_orm(setup, db, stack):
 @pytest.fixture
 def orm(open_orm):
     return open_orm()
+
+
+@pytest.fixture
+def run(db, setup):
+    return runner(db, setup)

@@ -8,7 +8,7 @@ from decimal import Decimal
 from types import SimpleNamespace
 
 import pytest
-from django.db import connections, router
+from django.db import connections, models, router
 from django.db.models import F
 from django.db.models.sql.compiler import SQLCompiler
 from sqlalchemy import select
@@ -254,6 +254,42 @@ def test_partial_refresh_makes_only_its_fields_safe_to_save(db, orm, collection)
     with conflict(), orm.block(handle):
         thing.save()
     assert db.sql("SELECT value, price FROM things") == [(222, 11)]
+
+
+@pytest.fixture(params=["FETCH_ONE", "FETCH_PEERS"] if hasattr(models, "FETCH_PEERS") else ["default"])
+def deferring(request, orm):
+    """Return a query for two rows with deferred fields, in each fetch mode that loads them (from Django 6.1 on)."""
+    orm.add(2)
+    query = orm.objects.only("id").order_by("id")
+    return query if request.param == "default" else query.fetch_mode(getattr(models, request.param))
+
+
+@only(Django, on=Postgres)
+def test_deferred_field_that_was_fetched_before_the_claim_is_checked(db, orm, deferring):
+    for thing in deferring:
+        thing.value += 1
+    db.take_over("UPDATE things SET value = 222")
+    handle = orm.claim(9)
+    for thing in deferring:
+        with conflict(), orm.block(handle):
+            thing.save()
+    assert db.things == {1: 222, 2: 222}
+
+
+@only(Django, on=Postgres)
+def test_deferred_field_that_was_fetched_in_a_block_is_safe_until_it_changes(db, orm, deferring):
+    first, second = deferring
+    second.refresh_from_db(fields=["value"])
+    second.value += 1  # fetching the peer's field must not record this as the stored value
+    db.take_over()
+    with orm.block(orm.claim(9)):
+        first.value += 1
+        assert first.price is second.price is None
+        orm.objects.bulk_update([first, second], ["value"])
+    db.take_over("UPDATE things SET price = 10", token=10)
+    with pytest.raises(ReceiverError, match=r"loaded \(price\)"), orm.block(orm.claim(11)):
+        second.save()
+    assert db.things == {1: 223, 2: 3}
 
 
 @only(Django, on=Postgres)

@@ -3,88 +3,15 @@
 Patches cannot be undone, so each test runs a program in a new process.
 """
 
-import os
-import subprocess
-import sys
 import textwrap
 
 import pytest
 
-from .tools.databases import MariaDB, Postgres
-from .tools.orms import Django, SyncSession, name_of
+from .tools.databases import Postgres
+from .tools.orms import Django, SyncSession
+from .tools.programs import only
 
 pytestmark = pytest.mark.slow
-
-COMMON = """
-import itertools, pytest
-from zkfence_receivers import *
-from zkfence_receivers.words import Stamp, Token
-
-tokens = itertools.count(1)
-
-def block(*session):
-    return store.transaction("r", Stamp(Token(next(tokens)), op=1), *session)
-
-def other_holder(value):
-    with block() as raw:
-        raw.cursor().execute(f"UPDATE things SET value = {value}")
-"""
-DJANGO = """
-import django
-from django.conf import settings
-settings.configure(DATABASES={{"default": {database!r}}}, **{settings!r})
-django.setup()
-from django.db import connection, models, transaction
-
-class Fields(models.Model):
-    id = models.IntegerField(primary_key=True)
-    value = models.IntegerField()
-
-    class Meta:
-        abstract, app_label, db_table = True, "shop", "things"
-"""
-SQLALCHEMY = """
-from sqlalchemy import create_engine, orm, select, text
-
-class Base(orm.DeclarativeBase):
-    pass
-
-class Thing(Base):
-    __tablename__ = "things"
-    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-    value: orm.Mapped[int]
-
-engine = create_engine({url!r})
-session = orm.Session(engine, expire_on_commit=False)
-"""
-
-
-def only(orm, on=None):
-    """Select the default driver alone, which the programs use."""
-    setups = [(database, orm) for database in ([on] if on else [Postgres, MariaDB])]
-    return pytest.mark.parametrize("setup", setups, ids=name_of, indirect=True)
-
-
-@pytest.fixture
-def run(db, setup):
-    """Run a program, in which ``open_store()`` creates the receiver."""
-    if isinstance(db, Postgres):
-        store = f"PostgresReceiver({db.server.dsn + ' options=-csearch_path=' + db.schema!r}, schema={db.schema!r})"
-    else:
-        store = f"MySQLReceiver({db.url()!r})"
-
-    def run(program, environment=(), port=None, **settings):
-        if setup[1] is Django:
-            orm = DJANGO.format(database=db.django_settings(port), settings=settings)
-        else:
-            orm = SQLALCHEMY.format(url=db.engine_url("pymysql", port).render_as_string(hide_password=False))
-        source = f"{COMMON}{orm}open_store = lambda: {store}\n{textwrap.dedent(program)}"
-        done = subprocess.run(
-            [sys.executable, "-c", source], env=os.environ | dict(environment), capture_output=True, text=True
-        )
-        assert done.returncode == 0, done.stderr
-
-    return run
 
 
 @pytest.fixture
@@ -226,7 +153,7 @@ DJANGO_CHANGES = {
     "class": "del models.query.RawModelIterable",
     "method": "from django.db.models.fields import related_descriptors as d; del d.ForwardOneToOneDescriptor",
     "state": "models.base.ModelState.__setattr__ = lambda self, name, value: object.__setattr__("
-    "self if name in ('db', 'adding', 'fields_cache') else None, name, value)",
+    "None if name == 'zkfence' else self, name, value)",
     "attribute": "type(django.db.connections['default']).execute_wrappers = property(lambda _: (), lambda *_: None)",
 }
 
@@ -342,3 +269,28 @@ def test_session_objects_are_expired_with_hooks_off(db, run):
     """
     run(program, {"ZKFENCE_ORM_HOOKS": "off"})
     assert db.things == {1: 11}
+
+
+@only(Django, on=Postgres)
+def test_related_objects_and_deferred_fields_are_checked_in_every_fetch_mode(db, run):
+    db.sql("INSERT INTO things (id, value, parent_id) VALUES (2, 0, 1), (3, 0, 2)")
+    run("""
+        class Thing(Fields):
+            parent = models.ForeignKey("self", models.CASCADE, null=True)
+
+        store, plain = open_store(), Thing.objects.filter(id__gt=1)
+        modes = {name: mode for name, mode in vars(models).items() if name.startswith("FETCH_")}  # from Django 6.1 on
+        for name, query in {"default": plain, **{name: plain.fetch_mode(modes[name]) for name in modes}}.items():
+            things = [*query, *(each.parent for each in query.select_related("parent"))]
+            if name != "FETCH_RAISE":
+                things += [each.parent for each in query.all()]
+                things += [each.parent for each in query.select_related("parent").defer("parent__value")]
+                things += query.raw("SELECT id FROM things")
+                things += query.only("id").iterator()
+            for thing in things:
+                thing.value += 1
+            other_holder("value + 100")
+            for thing in things:
+                with pytest.raises(ReceiverError, match="since it was loaded"), block(connection):
+                    thing.save()
+    """)

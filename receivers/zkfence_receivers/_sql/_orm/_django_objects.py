@@ -19,6 +19,7 @@ from contextvars import ContextVar
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any, Final
 
+import django
 from django.db import connections, models
 from django.db.models.signals import post_init, post_save, pre_save
 
@@ -241,6 +242,22 @@ def _with_snapshot(plain_refresh: Callable[..., Any]) -> Callable[..., Any]:
     return refresh_from_db
 
 
+def _with_peer_snapshots(plain_fetch: Callable[..., Any]) -> Callable[..., Any]:
+    """Record a deferred field that FETCH_PEERS loads. Unlike FETCH_ONE, that mode bypasses ``refresh_from_db()``."""
+
+    @functools.wraps(plain_fetch)
+    def fetch_many(self: Any, instances: Any, *args: Any, **options: Any) -> Any:
+        began, instances = time.monotonic(), list(instances)
+        # Record only the fields that this call adds, because the others may have unsaved changes.
+        present = [set(vars(each)) for each in instances]
+        result = plain_fetch(self, instances, *args, **options)
+        for instance, before in zip(instances, present, strict=True):
+            _after_refresh(instance, began, fields=vars(instance).keys() - before)
+        return result
+
+    return fetch_many
+
+
 def _reiterable(value: object) -> object:
     return list(value) if isinstance(value, Iterator) else value
 
@@ -278,10 +295,9 @@ def _after_bulk_write(query: Any, instances: Sequence[Any], written: Iterable[An
 
 
 def _check_bulk_write(query: Any, instances: Sequence[Any], names: Collection[str]) -> None:
-    if blocks and names:
-        query._for_write = True
-        if block := _block_on(query.db):
-            block.check(instances, names)
+    # Until the write starts, query.db is the router's database for reads. A locking query is routed like a write.
+    if blocks and names and (block := _block_on(models.QuerySet.select_for_update(query).db)):
+        block.check(instances, names)
 
 
 @DJANGO.contained
@@ -296,6 +312,7 @@ def _share_snapshot(descriptor: Any, parent: Any, instance: Any, *_: object, **_
 def _install() -> None:
     from django.db.models.fields.related_descriptors import ForwardOneToOneDescriptor
     from django.db.models.query import ModelIterable, RawModelIterable
+    from django.db.models.query_utils import DeferredAttribute
 
     plain_refresh, plain_bulk_update = models.Model.refresh_from_db, models.QuerySet.bulk_update
     plain_bulk_create, plain_get_object = models.QuerySet.bulk_create, ForwardOneToOneDescriptor.get_object
@@ -330,6 +347,8 @@ def _install() -> None:
     for iterable in (ModelIterable, RawModelIterable):
         iterable.__iter__ = _with_query_time(iterable.__iter__)
     ForwardOneToOneDescriptor.get_object = get_object
+    if django.VERSION >= (6, 1):  # not hasattr(), which would silently skip a renamed method
+        DeferredAttribute.fetch_many = _with_peer_snapshots(DeferredAttribute.fetch_many)
     # Patch refresh_from_db on Model itself, and on each model that has wrapped the original. Libraries such as
     # django-model-utils (FieldTracker) install such a wrapper when the model is defined. The wrapper keeps a reference
     # to the unpatched method, so it would bypass a patch of the base class alone.
