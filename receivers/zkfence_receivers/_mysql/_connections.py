@@ -184,7 +184,8 @@ class MySQLSession:
     def is_alive(self) -> bool:
         """Return whether the connection is open and idle. Pending input usually means that the server disconnected."""
         sock: Any = getattr(self._connection, "_sock", self._connection)  # mysqlclient's connection has fileno()
-        return sock is not None and not is_readable(sock)
+        # Without access to the socket, as after a rename of PyMySQL's _sock, callers take their slower path.
+        return hasattr(sock, "fileno") and not is_readable(sock)
 
     def try_connect(self) -> bool:
         """Open a connection unless the current one is alive, and return whether that succeeded."""

@@ -13,6 +13,7 @@ from .._sql._job import IsolationLevel
 from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, annotate_outcome, connection_lost
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import Joined, orm_write_guard
+from .._sql._private_names import require_names
 from ..words import OutcomeUnknown, ReceiverError, StoreFailed, UnsafeStore
 from ._begin_block import BlockOpener
 from ._block_connection import BlockConnection
@@ -49,6 +50,9 @@ class TransactionRunner:
         with borrowed as session:
             opener = BlockOpener(session, self._settings, self._requests.cache, block, isolation)
             marks = self._requests.retry(block.resource, opener.run)
+            if isinstance(session.connection, pymysql.connections.Connection):
+                # `CommitWatch` replaces query(). A child that is forked inside the block needs _sock to disconnect.
+                require_names("pymysql", session.connection, "query", "_sock")
             lent: Any = BlockConnection(session.connection, session.traced)
             opened = OpenBlock(resources, session.connection if joined else lent)
             try:

@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 
 import asyncpg  # type: ignore[import-untyped]
 import psycopg
+import sqlalchemy
 from sqlalchemy.util import greenlet_spawn
 
 from .._sql._lost_responses import ConnectionLost, Unreachable
@@ -26,8 +27,10 @@ from .._sql._open_blocks import unwrapped
 from ._drivers import as_psycopg, converted_errors, query_of, unadapted
 from ._steps import Commit, Reconnect, Result, Send, Statement, Step
 
-_ADAPTER_NAMES: Final = ("_execute_mutex", "_handle_exception", "_start_transaction", "_transaction")
-_CONNECTION_NAMES: Final = ("_get_statement", "_protocol", "_top_xact")
+_STARTED: Final = ("_started",) if sqlalchemy.__version__.startswith("2.0.") else ()  # see `_forget_transaction`
+_ADAPTER_NAMES: Final = ("_execute_mutex", "_handle_exception", "_start_transaction", "_transaction", *_STARTED)
+# A child that is forked inside a block needs _transport to disconnect from its parent's transaction (`_open_blocks`).
+_CONNECTION_NAMES: Final = ("_check_open", "_get_statement", "_protocol", "_top_xact", "_transport")
 # Caches asyncpg's description of each query (its parameter and result types) by connection, which saves a round trip
 # per execution. The cache is only in the client: the query is sent again as an unnamed statement each time.
 _described: Final[WeakKeyDictionary[Any, dict[str, Any]]] = WeakKeyDictionary()

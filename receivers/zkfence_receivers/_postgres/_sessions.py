@@ -19,6 +19,7 @@ import psycopg
 
 from .._sql._after_commit import used_after_block
 from .._sql._open_blocks import unwrapped
+from .._sql._private_names import require_names
 from ._settings import PostgresSettings
 from ._steps import AsyncConnection, Connection, Row, Send, Statement, begin_mode
 
@@ -114,6 +115,8 @@ def alias_of(connection: C) -> C:
     psycopg holds during each statement, so the receiver's COMMIT or ROLLBACK on the original waits for a statement that
     another thread or task is still running on the alias.
     """
+    # `_ended` overrides the two methods. Only a pool's connections have _pool, so its absence means nothing.
+    require_names("psycopg", connection, "wait", "_check_connection_ok", *(set(_NOT_CARRIED) - {"_pool"}))
     alias = object.__new__(connection.__class__)
     _copy_attributes(unwrapped(connection), alias)
     return alias

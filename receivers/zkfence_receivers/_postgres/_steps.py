@@ -15,6 +15,7 @@ import psycopg
 
 from .._sql._idle_sockets import is_readable
 from .._sql._lost_responses import ConnectionLost
+from .._sql._private_names import require_names
 
 T = TypeVar("T")
 Row: TypeAlias = "list[bytes | None]"
@@ -145,6 +146,7 @@ def begin_mode(connection: Connection | AsyncConnection, mode: str) -> Generator
     psycopg's public API cannot change the mode during a transaction, and a session setting would leak to other clients
     behind a transaction pooler.
     """
+    require_names("psycopg", connection, "_begin_statement")
     connection._begin_statement = f"BEGIN {mode}".encode()
     try:
         yield

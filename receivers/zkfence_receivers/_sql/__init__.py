@@ -6,6 +6,7 @@
 - ``_open_blocks``: tracks the connections that are inside a block.
 - ``_connection_limit``: queues requests for a connection.
 - ``_idle_sockets``: detects that the server has closed an idle connection.
+- ``_private_names``: checks that a driver has the private attributes that a feature needs.
 - ``_protection``: templates and error codes for protected tables.
 - ``_url_drivers``: translates SQLAlchemy's URL schemes.
 - ``_alembic``: hides the receivers' tables from Alembic's autogenerate.

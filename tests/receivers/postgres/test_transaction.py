@@ -594,3 +594,14 @@ def test_transactions_emit_events(bench: Bench) -> None:
         with pytest.raises(StaleToken), old.transaction():
             pass
     assert errors_in(heard) == [None, StaleToken]
+
+
+def test_no_block_runs_if_psycopg_would_ignore_its_isolation_level(bench: Bench) -> None:
+    with psycopg.connect(bench.server.dsn) as connection:
+        handle = bench.open(connection).claim("r", Grant(7))
+        del connection._begin_statement  # as if psycopg had renamed it
+        with (
+            pytest.raises(ReceiverError, match="version of psycopg"),
+            handle.transaction(isolation_level="SERIALIZABLE"),
+        ):
+            pytest.fail("the block must not run")
