@@ -12,7 +12,7 @@ from zkfence import LockLost, LockTimeout, RetryableError
 from zkfence_receivers import OutcomeUnknown, StoreBusy, TransactionEnded
 
 from .tools.databases import Grant, Postgres
-from .tools.orms import SESSIONS, Django, SyncSession, only
+from .tools.orms import SESSIONS, Core, Django, SyncSession, only
 
 RETRIED = (RetryableError, sqlalchemy.exc.SQLAlchemyError, django.db.Error)
 
@@ -88,3 +88,18 @@ def test_lost_lock_is_not_retryable_if_the_outcome_is_unknown(db):
     assert caught.value.__cause__ is lost
     assert not isinstance(caught.value, RETRIED)
     assert db.things == {1: 100}
+
+
+@only(Core, SyncSession)
+def test_own_commit_is_reported_while_the_caller_handles_another_error(db, orm):
+    earlier = LookupError()
+    try:
+        raise earlier
+    except LookupError:
+        with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
+            orm.add(2)
+            orm.run("COMMIT")
+            orm.end("rollback")
+    assert db.things == {1: 0, 2: 2}
+    assert caught.value.committed
+    assert not hasattr(earlier, "__notes__")

@@ -103,8 +103,13 @@ class ConnectionBlock(OrmBlock):
     def _watch(self, listeners: contextlib.ExitStack) -> None:
         _guards[self._given] = _guards[self._connection] = self._guard
         self._guard.connection = self._joined.connection
-        # If a failed flush causes the rollback, pass its error to the fence, because it may indicate a stale token.
-        _listen(listeners, self._connection, "rollback", lambda _: self._abort_fence(sys.exception()))
+        unrelated = sys.exception()  # set if the caller opened the block while handling an error
+
+        def on_rollback(_: object) -> None:
+            # If a failed flush causes the rollback, pass its error to the fence, because it may indicate a stale token.
+            self._abort_fence(None if sys.exception() is unrelated else sys.exception())
+
+        _listen(listeners, self._connection, "rollback", on_rollback)
         if self._joined.before_statement is not None:
             _listen(listeners, self._connection, "before_cursor_execute", self._joined.check_statement)
         if not self._joined.commits:
