@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
@@ -65,8 +66,11 @@ class Authorizer:
                 raise
             raise guard._error(resource) from error
         finally:
+            # Allow only the thread that ends the block. Another thread may still have the connection, and a statement
+            # between the end of the transaction and close() would be committed without a fence.
+            verdicts = {threading.get_ident(): sqlite3.SQLITE_OK}
             with suppress(sqlite3.Error):  # the block closed the connection
-                connection.set_authorizer(None)
+                connection.set_authorizer(lambda *_: verdicts.get(threading.get_ident(), sqlite3.SQLITE_DENY))
         try:
             left = guard._violation(sqlite3.SQLITE_SELECT, None, None) if connection.in_transaction else None
         except sqlite3.ProgrammingError:

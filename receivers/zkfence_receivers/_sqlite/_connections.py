@@ -16,14 +16,19 @@ from __future__ import annotations
 import ctypes
 import os
 import sqlite3
+import sys
 import threading
 import time
 import weakref
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
 from types import TracebackType
 from typing import Final
 
 from .._shared._fork import after_fork, notice_fork
 from ..words import StoreFailed
+from ..words._stamp_counter import _NO_BLOCK, BlockHold
 from ._database import Connection, DatabaseFile, Prepare
 from ._errors import translate
 
@@ -41,7 +46,7 @@ class SqlitePool:
         self._write_lock = WriteLock()
         self._database = database
         self._idle: list[Connection] = []
-        self._users: list[int] = []  # ids of the threads that hold a connection
+        self._users: list[int] = []  # ids of the threads that took the connections in use
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._waiting_forks = 0
@@ -64,15 +69,21 @@ class SqlitePool:
             self._enter(resource)
             if self._idle:
                 return self._idle.pop()
-        return self._connect(deadline, private=False)
+        return self._connect(resource, deadline, private=False)
 
     def take_private(self, resource: str, deadline: float, prepare: Prepare | None) -> Connection:
         """Open a single-use connection for the user's SQL, which may leave arbitrary state in it."""
+        # Keep a pooled connection open too. Closing a database's last connection locks out other processes while SQLite
+        # checkpoints and deletes the WAL, and readers without write access cannot recreate that file.
+        if not self._idle and not _is_uwsgi_master():
+            with BorrowedConnection(self, resource, deadline):
+                pass
         with self._lock:
             self._enter(resource)
-        return self._connect(deadline, private=True, prepare=prepare)
+        return self._connect(resource, deadline, private=True, prepare=prepare)
 
-    def put_back(self, connection: Connection, *, keep: bool) -> None:
+    def put_back(self, connection: Connection, thread: int, *, keep: bool) -> None:
+        """Return a connection that ``thread`` took. Any thread may call this."""
         if self.unusable:
             _leak(connection)
             return
@@ -83,7 +94,7 @@ class SqlitePool:
                 else:
                     connection.close()
             finally:
-                self._leave()
+                self._leave(thread)
 
     def close(self) -> None:
         notice_fork()
@@ -133,17 +144,20 @@ class SqlitePool:
             raise StoreFailed(resource, f"{resource!r}: this receiver is closed; nothing was changed")
         self._users.append(threading.get_ident())
 
-    def _leave(self) -> None:
-        self._users.remove(threading.get_ident())
+    def _leave(self, thread: int) -> None:
+        self._users.remove(thread)
         if self._waiting_forks:
             self._changed.notify_all()
 
-    def _connect(self, deadline: float, *, private: bool, prepare: Prepare | None = None) -> Connection:
+    def _connect(self, resource: str, deadline: float, *, private: bool, prepare: Prepare | None = None) -> Connection:
         try:
-            return self._database.connect(deadline, private=private, prepare=prepare)
+            # The user's `prepare` may find the database locked. Retry it on a new connection, because statements such
+            # as ATTACH cannot run twice on one. SQLite's busy timeout would block signal handlers and other greenlets.
+            connect = partial(self._database.connect, deadline, private=private, prepare=prepare)
+            return self._database.retry(connect, resource, deadline)
         except BaseException:
             with self._lock:
-                self._leave()
+                self._leave(threading.get_ident())
             raise
 
     def _close_idle(self) -> None:
@@ -165,6 +179,7 @@ class BorrowedConnection:
         self._resource = resource
         self._deadline = deadline
         self._reusable = reusable
+        self._thread = threading.get_ident()
 
     def __enter__(self) -> Connection:
         self._connection = self._connections.take(self._resource, self._deadline)
@@ -175,7 +190,7 @@ class BorrowedConnection:
     ) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
-            self._connections.put_back(connection, keep=self._reusable)
+            self._connections.put_back(connection, self._thread, keep=self._reusable)
 
     def __del__(self) -> None:
         """Release the connection if a signal handler raised at the start of `__exit__`."""
@@ -186,8 +201,11 @@ class BorrowedConnection:
 class WriteTransaction(BorrowedConnection):
     """A borrowed connection in a transaction that holds the write lock. Uncommitted changes are rolled back on exit.
 
-    With ``prepare``, a private connection is opened and passed to that callback first.
+    With ``prepare``, this is a user's block: a private connection is opened and passed to that callback first, and
+    the transaction may end in another thread.
     """
+
+    _hold = _NO_BLOCK
 
     def __init__(
         self,
@@ -204,7 +222,7 @@ class WriteTransaction(BorrowedConnection):
 
     def __enter__(self) -> Connection:
         try:
-            if not self._write_lock.acquire(max(0.0, self._deadline - time.monotonic())):
+            if not self._write_lock.acquire(self._deadline):
                 raise self._database.busy(self._resource)
             return self._begin()
         except BaseException as error:
@@ -221,6 +239,11 @@ class WriteTransaction(BorrowedConnection):
             self._database.begin(self._connection, self._resource, self._deadline)
         except sqlite3.Error as error:
             raise translate(self._resource, error) from error
+        if self._prepare is not None:
+            hold = BlockHold(self._thread)
+            hold.lock.acquire()
+            self._hold = hold
+            self._write_lock.hand_over(hold)
         return self._connection
 
     def __exit__(
@@ -235,33 +258,72 @@ class WriteTransaction(BorrowedConnection):
                     pass
             super().__exit__(kind, error, traceback)
         finally:
+            if self._hold.thread is not None:
+                self._hold.thread = None
+                self._hold.lock.release()
             try:  # noqa: SIM105  # a signal could interrupt the call to suppress()
                 self._write_lock.release()
-            except RuntimeError:  # the lock was not acquired
+            except RuntimeError:  # the lock was not acquired, or was handed over
                 pass
 
 
 class WriteLock:
-    """Serializes the writers in one process. This is faster than SQLite's own locking, which requires polling."""
+    """Serializes the writers in one process. This is faster than SQLite's own locking, which requires polling.
+
+    A request holds an RLock, which it can safely try to release wherever a signal handler interrupted it. A user's
+    block may end in another thread, which could not release an RLock, so the block exchanges it for a `BlockHold`.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
+        self._block = _NO_BLOCK  # the latest block
         self.release = self._lock.release
         """Release the lock, or raise RuntimeError. This is the C method, so a signal handler cannot interrupt it."""
 
     @property
     def is_owned(self) -> bool:
+        """Whether the caller would wait for itself.
+
+        A pool thread that entered a block may go on to serve other requests, each in its own context. They can wait,
+        because the block continues in another thread. A block on the main thread or an event loop needs that thread.
+        """
+        if self._block.thread == threading.get_ident():
+            return self._block in _entered.get() or not _may_be_pool_thread()
         return self._lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # as in threading.Condition
 
-    def acquire(self, timeout: float) -> bool:
-        """Acquire the lock, or return false on timeout. The current thread must not already hold it."""
-        return self._lock.acquire(timeout=timeout)
+    def acquire(self, deadline: float) -> bool:
+        """Acquire the lock, or return false at the deadline. Check `is_owned` first, and always call `release`."""
+        if not self._lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
+            return False
+        # The block's lock needs no release, because later callers see that the block has ended.
+        return self._block.thread is None or self._block.lock.acquire(timeout=max(0.0, deadline - time.monotonic()))
+
+    def hand_over(self, block: BlockHold) -> None:
+        """Release the lock, but make other writers wait until ``block`` ends."""
+        _entered.set((*(each for each in _entered.get() if each.thread is not None), block))
+        self._block = block
+        with suppress(RuntimeError):  # already released if the previous block ended in this thread during the wait
+            self.release()
 
 
+# The blocks that this context has entered. One that ends in another context cannot remove itself, so the next one does.
+_entered: Final[ContextVar[tuple[BlockHold, ...]]] = ContextVar("zkfence_sqlite_blocks", default=())
 _pools: weakref.WeakSet[SqlitePool] = weakref.WeakSet()
 _unusable: set[str] = set()
 _forking = threading.RLock()
 _held: list[SqlitePool] = []
+
+
+def _may_be_pool_thread() -> bool:
+    with suppress(KeyError, RuntimeError):  # asyncio is not imported, or no event loop runs in this thread
+        return not sys.modules["asyncio"].get_running_loop()
+    return threading.current_thread() is not threading.main_thread()
+
+
+def _is_uwsgi_master() -> bool:
+    """Return whether uWSGI may fork workers from this process, which it does without running Python's hooks."""
+    uwsgi = sys.modules.get("uwsgi") or sys.modules.get("pyuwsgi")
+    return uwsgi is not None and not any(getattr(uwsgi, name, int)() for name in ("worker_id", "mule_id"))
 
 
 def _leak(connection: Connection) -> None:

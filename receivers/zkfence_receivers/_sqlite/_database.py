@@ -115,7 +115,7 @@ class DatabaseFile:
     def connect(self, deadline: float, *, private: bool = False, prepare: Prepare | None = None) -> Connection:
         """Open a connection in WAL mode with synchronous commits. ``prepare`` runs before those settings are applied.
 
-        A ``private`` connection is bound to one thread and caches no statements, so an authorizer sees every execution.
+        A ``private`` connection caches no statements, so an authorizer sees every execution.
         """
         # SQLite finds the write-ahead log by name (PATH-wal). If the database file was deleted or replaced since this
         # receiver first opened it, that log may still belong to the original. Connecting would then delete the log, or
@@ -127,7 +127,7 @@ class DatabaseFile:
             uri=True,
             timeout=0,  # `retry` waits for locks instead
             isolation_level=None,  # transactions are explicit
-            check_same_thread=private,
+            check_same_thread=False,
             cached_statements=0 if private else 32,
             factory=Connection,
         )

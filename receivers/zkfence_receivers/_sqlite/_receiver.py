@@ -80,7 +80,8 @@ class SqliteReceiver(Receiver):
     process that is paused in a transaction blocks all writers, but a dead one does not. Reads never wait.
 
     ``on_connect`` is called with the connection before each `SqliteHandle.transaction` block. Use it to set ``PRAGMA
-    foreign_keys``, register functions or set a ``row_factory``.
+    foreign_keys``, register functions or set a ``row_factory``. If it finds the database locked, it is called again
+    with a new connection, until ``lock_timeout``.
 
     The receiver is thread-safe. SQLite's file locking breaks in a child process that inherits an open connection, so
     the receiver closes its connections before a fork. A child that was forked outside a ``transaction()`` block can
@@ -323,10 +324,10 @@ class SqliteHandle(Handle):
     def transaction(self) -> AbstractContextManager[sqlite3.Connection]:
         """Run your own SQL in a transaction that checks the mark, and commit it atomically and durably.
 
-        Yields a dedicated ``sqlite3.Connection``, valid only inside the block and in this thread. The transaction holds
-        the database's write lock, so keep it short. It commits when the block exits normally; an exception rolls it
-        back and propagates. The block counts as a write to the resource, but does not change the data stored by
-        `Handle.write`.
+        Yields a dedicated ``sqlite3.Connection``, valid only inside the block and for one thread at a time. The
+        transaction holds the database's write lock, so keep it short. It commits when the block exits normally; an
+        exception rolls it back and propagates. The block counts as a write to the resource, but does not change the
+        data stored by `Handle.write`.
 
         COMMIT, ROLLBACK and BEGIN raise `TransactionEnded`, including through connection methods and ``executescript``.
         ATTACH, PRAGMAs that change settings (use ``on_connect`` of `SqliteReceiver`) and changes to zkfence's tables
