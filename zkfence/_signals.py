@@ -5,13 +5,14 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
-import queue
 import signal
+import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
-from types import FrameType, TracebackType
+from types import BuiltinFunctionType, FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from kazoo.client import KazooClient
@@ -34,7 +35,7 @@ _SERVER_TIMEOUT: Final = 0.5  # seconds to wait for the server to confirm that a
 _CLOSE_TIMEOUT: Final = 1.0  # seconds for all sessions to be closed
 _UNWIND_TIMEOUT: Final = 1.0  # seconds for the last `finally` blocks
 _RETRY_DELAY: Final = 0.01  # seconds before retrying an interrupt that had to be postponed
-_TICK: Final = 0.2  # seconds between event loop wakeups; see `_Task._tick`
+_TICK: Final = 0.2  # seconds between event loop wakeups; see `_Task._tick` and `ExitOnSignals._receive`
 
 
 def exit_on_signals(*signals: signal.Signals, grace: Duration = 7.0, interrupt: bool = True) -> ExitOnSignals:
@@ -69,7 +70,7 @@ def exit_on_signals(*signals: signal.Signals, grace: Duration = 7.0, interrupt: 
     Python's cleanup and has no effect on PID 1 in a container.
 
     Python runs signal handlers only in the main thread, so a long C extension call there delays the shutdown. Run such
-    calls in another thread.
+    calls in another thread. If gevent or eventlet has patched threads, code that does not yield delays it too.
 
     Raises `RuntimeError` if entered outside the main thread, or if a program that embeds Python handles the signal.
     """
@@ -106,8 +107,11 @@ class ExitOnSignals:
         self._pid = os.getpid()
         self._previous: dict[signal.Signals, Any] = {}
         self._stopping = threading.Event()
-        # SimpleQueue is safe in a signal handler. Event.set() could deadlock with the interrupted thread.
-        self._events: queue.SimpleQueue[_Event] = queue.SimpleQueue()
+        # Not a SimpleQueue: gevent can patch queues without threads or the reverse, whereas locks always match threads.
+        # Releasing a lock is safe in a signal handler. Event.set() could deadlock with the interrupted thread.
+        self._events: deque[_Event] = deque()
+        self._wakeup = threading.Lock()
+        self._greenlet: Any = None  # the main greenlet, if threads are greenlets
         self._task: _Task | None = None
 
     # --- main thread -------------------------------------------------------------------------------------------------
@@ -144,7 +148,10 @@ class ExitOnSignals:
         return 128 + self._signal
 
     def _install(self) -> None:
-        if threading.current_thread() is not threading.main_thread():
+        self._greenlet = _green_thread()
+        # Under eventlet, current_thread() does not return main_thread() in the main greenlet.
+        is_main_greenlet = self._greenlet is not None and self._greenlet.parent is None
+        if threading.current_thread() is not threading.main_thread() and not is_main_greenlet:
             raise RuntimeError(
                 "exit_on_signals() must be entered in the main thread, where Python runs signal handlers: enter it "
                 "there, and pass its event to the other threads"
@@ -171,7 +178,7 @@ class ExitOnSignals:
             for signum, previous in self._previous.items():
                 signal.signal(signum, previous)
         if self._state is _State.LISTENING or self._forwarded:  # a signal may have arrived in the meantime
-            self._events.put(_Event.LEFT)
+            self._send(_Event.LEFT)
             return False
         if self._state is _State.SIGNALLED:
             self._state = _State.UNWINDING
@@ -199,7 +206,7 @@ class ExitOnSignals:
             self._interrupt(frame)
         elif self._state is not _State.FORCED:
             self._state = _State.FORCED
-            self._events.put(_Event.FORCED)
+            self._send(_Event.FORCED)
         else:
             os._exit(self._status)
 
@@ -207,7 +214,7 @@ class ExitOnSignals:
         if self._state is _State.LISTENING:
             self._state = _State.SIGNALLED
             self._signal = signal.Signals(signum)
-            self._events.put(_Event.SIGNALLED)
+            self._send(_Event.SIGNALLED)
             if not self._forwarded:
                 atexit.register(self._close_at_exit)  # registered late, so it runs before kazoo stops its threads
             if self._task is not None:
@@ -217,19 +224,32 @@ class ExitOnSignals:
         """Raise SystemExit or cancel the task, now or shortly, unless the block is already exiting."""
         if self._state is not _State.SIGNALLED:
             return
-        if _is_swallowed(frame) and self._task is None:
-            self._events.put(_Event.POSTPONED)
+        if _is_swallowed(frame, green=self._greenlet is not None) and self._task is None:
+            self._send(_Event.POSTPONED)
             return
         self._state = _State.UNWINDING
         if self._task is None:
             raise SystemExit(self._status)
         self._task.cancel()
 
+    def _send(self, event: _Event) -> None:
+        self._events.append(event)
+        with contextlib.suppress(RuntimeError):  # a wakeup is already pending
+            self._wakeup.release()
+
     # --- watchdog thread ---------------------------------------------------------------------------------------------
+
+    def _receive(self, timeout: float = threading.TIMEOUT_MAX / 2) -> _Event | None:
+        """Return the next event, or ``None`` after ``timeout`` seconds."""
+        deadline = time.monotonic() + timeout
+        while not self._events and (remaining := deadline - time.monotonic()) > 0:
+            # After a signal handler returns, eventlet's hub resumes its sleep without noticing the release.
+            self._wakeup.acquire(timeout=remaining if self._greenlet is None else min(remaining, _TICK))
+        return self._events.popleft() if self._events else None
 
     def _watch(self) -> None:
         """Enforce the grace period, regardless of what the other threads are doing."""
-        if self._events.get() is _Event.LEFT:
+        if self._receive() is _Event.LEFT:
             self._closer.cancel()
             return
         self._stopping.set()
@@ -253,10 +273,7 @@ class ExitOnSignals:
     def _wait_for_exit(self, deadline: float) -> _Event | None:
         """Wait for a `FORCED` or `LEFT` event and return it, or return ``None`` at the deadline."""
         while True:
-            try:
-                event = self._events.get(timeout=max(0.0, deadline - time.monotonic()))
-            except queue.Empty:
-                return None
+            event = self._receive(deadline - time.monotonic())
             if event is not _Event.POSTPONED:
                 return event
             time.sleep(_RETRY_DELAY)
@@ -265,9 +282,20 @@ class ExitOnSignals:
     def _request_interrupt(self) -> None:
         """Signal the main thread so that the handler interrupts it, unless it was already interrupted."""
         main = threading.main_thread().ident
-        if self._state is _State.SIGNALLED and main is not None:
+        if self._state is _State.SIGNALLED and self._greenlet is not None:
+            # A signal's handler would run in the current greenlet, and so interrupt the watchdog itself.
+            threading.Thread(target=self._interrupt_greenlet, name="zkfence-interrupt", daemon=True).start()
+        elif self._state is _State.SIGNALLED and main is not None:
             self._interrupt_requested = True
             signal.pthread_kill(main, self._signal)
+
+    def _interrupt_greenlet(self) -> None:
+        """Interrupt the main greenlet. This needs a separate green thread, because ``throw`` never switches back."""
+        try:
+            self._interrupt(self._greenlet.gr_frame)
+        except SystemExit as error:
+            with contextlib.suppress(sys.modules["greenlet"].GreenletExit):  # raised by garbage collection
+                self._greenlet.throw(error)
 
 
 class _Task:
@@ -355,13 +383,22 @@ class Closer:
         self._done.set()
 
 
-def _is_swallowed(frame: FrameType | None) -> bool:
+def _green_thread() -> Any:
+    """Return the current greenlet if gevent or eventlet has patched threads, and otherwise ``None``."""
+    greenlet = sys.modules.get("greenlet")
+    return None if greenlet is None or isinstance(threading.get_ident, BuiltinFunctionType) else greenlet.getcurrent()
+
+
+def _is_swallowed(frame: FrameType | None, *, green: bool) -> bool:
     """Return whether an exception raised in ``frame`` would be swallowed.
 
-    Python ignores exceptions in ``__del__``, and kazoo's ``_call`` reports any exception as a closed connection.
+    Python ignores exceptions in ``__del__``, and kazoo's ``_call`` reports any exception as a closed connection. If
+    threads are ``green``, a handler runs in whichever one is active, and `threading.Thread` ignores SystemExit.
     """
     while frame is not None:
         if frame.f_code.co_name == "__del__" or frame.f_code is KazooClient._call.__code__:
+            return True
+        if green and frame.f_code.co_name == "_bootstrap_inner":
             return True
         frame = frame.f_back
     return False

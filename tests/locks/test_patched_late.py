@@ -43,6 +43,5 @@ def test_etcd_lock_works(check: Check, zkfence_etcd: LocalEtcd) -> None:
     check("etcd", zkfence_etcd.endpoint)
 
 
-@pytest.mark.parametrize("check", ["gevent"], indirect=True)  # eventlet hides the main thread, in either order
 def test_exit_on_signals_works(check: Check) -> None:
     check("shutdown", "")
