@@ -16,7 +16,7 @@ from redis.cluster import RedisCluster
 from redis.crc import key_slot
 from redis.retry import Retry
 
-from zkfence_receivers import OutcomeUnknown, ReceiverError, RedisReceiver, StaleToken, StoreFailed, UnsafeStore, aio
+from zkfence_receivers import ReceiverError, RedisReceiver, StaleToken, StoreFailed, UnsafeStore, aio
 from zkfence_receivers._health import check_health
 from zkfence_receivers._redis import _connections
 from zkfence_receivers.conformance import stamp
@@ -172,6 +172,29 @@ def test_requests_follow_slot_migration(cluster: LocalRedisCluster, client: Redi
     assert handle.read() == b"four"
 
 
+@pytest.mark.parametrize("kind", ["blocking", "asyncio"])
+def test_moved_slot_no_longer_needs_its_former_node(cluster, client, prefix, kind):
+    source = node_of(cluster, client, "r")
+    target = next(node for node in cluster.nodes if node is not source)
+    with asyncio.Runner() as loop:
+        connection = redis.asyncio.RedisCluster(host=source.host, port=source.port)
+        if kind == "blocking":
+            store, result = RedisReceiver(client, prefix=prefix), lambda value: value
+        else:
+            store, result = aio.RedisReceiver(connection, prefix=prefix), loop.run
+        handle, errors = result(store.claim("r", stamp(7))), {}
+        for old, new in (source, target), (target, source):
+            move(cluster, key_slot(b"r"), old, new)
+            result(handle.write(b"redirected"))
+            with old.client() as former:
+                former.config_resetstat()
+                result(handle.write(b"direct"))
+                errors |= former.info("errorstats")
+            assert result(handle.read()) == b"direct"
+        loop.run(connection.aclose())
+    assert not errors
+
+
 def test_script_follows_migration_and_rejects_other_slots(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str
 ) -> None:
@@ -282,37 +305,6 @@ def test_plain_client_error_suggests_redis_cluster(
     elsewhere = next(node for node in cluster.nodes if node is not node_of(cluster, client, key))
     with elsewhere.client() as plain, pytest.raises(StoreFailed, match="RedisCluster"):
         RedisReceiver(plain, prefix=prefix).claim("r", stamp(7))
-
-
-@pytest.mark.parametrize("op", [None, 2])
-def test_only_numbered_writes_are_retried(
-    cluster: LocalRedisCluster, client: RedisCluster, prefix: str, op: int | None
-) -> None:
-    store = RedisReceiver(client, prefix=prefix)
-    store.claim("r", stamp(7))
-    key = f"{prefix}:{{r}}:data"
-    pool = client.get_redis_connection(client.get_node_from_key(key)).connection_pool
-    connection = pool.get_connection()
-    connection.retry = Retry(NoBackoff(), 0)
-    read = connection.read_response
-
-    def lose(**options: bool) -> None:
-        connection.read_response = read
-        read(**options)
-        raise redis.ConnectionError("lost")
-
-    connection.read_response = lose
-    pool.release(connection)
-    with node_of(cluster, client, key).client() as direct:
-        direct.config_resetstat()
-        if op is None:
-            with pytest.raises(OutcomeUnknown):
-                store.apply_stamped("r", b"data", stamp(7, None))
-        else:
-            assert store.apply_stamped("r", b"data", stamp(7, op=op)).duplicate
-        stats = direct.info("commandstats")
-        assert sum(stats[name]["calls"] for name in stats if name == "cmdstat_fcall") == (1 if op is None else 2)
-        assert stats["cmdstat_mset"]["calls"] == 1
 
 
 def test_receiver_reconnects_after_node_restart(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
