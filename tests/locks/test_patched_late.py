@@ -33,6 +33,10 @@ def test_locks_and_leadership_work(check: Check, zkfence_ensemble: LocalEnsemble
     check("zookeeper", zkfence_ensemble.hosts)
 
 
+def test_closing_succeeds_while_callbacks_are_blocked(check: Check, zkfence_ensemble: LocalEnsemble) -> None:
+    check("closing", zkfence_ensemble.hosts)
+
+
 def test_reconnecting_does_not_block_other_greenlets(check: Check) -> None:
     with socket.socket() as bound:  # not listening, so connections are refused
         bound.bind(("127.0.0.1", 0))

@@ -25,6 +25,8 @@ from kazoo.protocol.connection import (
 )
 from kazoo.protocol.serialization import Auth, Create2, Delete, GetChildren2, GetData, ReplyHeader
 
+from zkfence_receivers._shared._threads import join_thread
+
 from .. import _clock
 from ._credentials import CredentialReloader
 from ._handler import WakeupSocketpair
@@ -64,7 +66,7 @@ class StoppableConnection(SearchingConnection):
             return False
         deadline = None if timeout is None else time.monotonic() + timeout
         self.connection_stopped.wait(timeout)
-        routine.join(None if deadline is None else max(deadline - time.monotonic(), 0))
+        join_thread(routine, None if deadline is None else max(deadline - time.monotonic(), 0))
         if routine.is_alive():
             return False
         self._connection_routine = None

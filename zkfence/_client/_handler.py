@@ -17,6 +17,8 @@ from typing import Any, Final, TypeVar
 from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.protocol.states import Callback
 
+from zkfence_receivers._shared._threads import join_thread
+
 from .._logging import get_logger
 from ._result import Result
 from ._socket import STOP_CHECK_INTERVAL, BufferedSocket, ShutdownDeadline, connect_socket, new_poller
@@ -51,7 +53,7 @@ class Handler(SequentialThreadingHandler):
         deadline = time.monotonic() + timeout
         for reference in self._spawned.copy():
             if (thread := reference()) is not None and thread is not threading.current_thread():
-                thread.join(max(deadline - time.monotonic(), 0))
+                join_thread(thread, max(deadline - time.monotonic(), 0))
 
     def async_result(self) -> Result:
         return Result(self)
@@ -140,7 +142,7 @@ class Handler(SequentialThreadingHandler):
             in_worker = threading.current_thread() in self._workers
             stopping = self.spawn(super().stop)
             if not in_worker:
-                stopping.join(_JOIN_TIMEOUT)
+                join_thread(stopping, _JOIN_TIMEOUT)
 
     def forget(self) -> None:
         """Reinitialize in a forked child, where the threads do not exist and their locks may stay held forever."""

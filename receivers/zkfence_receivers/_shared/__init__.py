@@ -3,6 +3,7 @@
 - ``_settings_text``, ``_durations``, ``_paths``, ``_secrets``: parse and validate settings.
 - ``_listeners``: delivers events to listeners.
 - ``_fork``: resets inherited state in forked children.
+- ``_threads``: waits for a thread with a timeout, also under eventlet.
 - ``_http_connections``: pools HTTP connections for the gateway and etcd.
 - ``_escapes``: escapes control characters in names, for terminals and logs.
 - ``_exports``: exports public names and imports them lazily.

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from ._fork import after_fork, notice_fork
+from ._threads import join_thread
 
 _log: Final = logging.getLogger("zkfence")
 _MAX_QUEUED: Final = 10_000  # per listener; further events are dropped
@@ -86,7 +87,7 @@ class Listener:
     def stop(self) -> None:
         self._events.put(None)
         if self._thread.is_alive() and threading.current_thread() is not self._thread:
-            self._thread.join(_DRAIN_TIMEOUT)
+            join_thread(self._thread, _DRAIN_TIMEOUT)
 
     def _run(self) -> None:
         while (item := self._events.get()) is not None:

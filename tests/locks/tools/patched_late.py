@@ -23,7 +23,7 @@ def blocking_sleep(seconds):
 
 time.sleep = blocking_sleep  # the patch replaces it, so only a name that was bound on import still refers to it
 
-from zkfence import FencedLock, Leadership, NotConnected, connect, exit_on_signals  # noqa: E402
+from zkfence import FencedLock, Leadership, NotConnected, connect, events, exit_on_signals  # noqa: E402
 from zkfence.etcd import EtcdClient, EtcdLock  # noqa: E402
 
 if library == "gevent":
@@ -63,6 +63,16 @@ def zookeeper():
             threading.Timer(0.2, leadership.stop).start()
             assert not term.lasts(600)
         zk.handler.sleep_func(0)  # used for the backoff after a conflict
+
+
+def closing():
+    """A callback and a listener that are still running outlast the time for which closing waits for them."""
+    finish = threading.Event()
+    unsubscribe = events.listen(lambda _: finish.wait())
+    with connect(address, namespace=namespace, session_timeout=30) as zk, FencedLock(zk, "a"):
+        zk.handler.callback_queue.put(finish.wait)
+    unsubscribe()
+    finish.set()
 
 
 def outage():

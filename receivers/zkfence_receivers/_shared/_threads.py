@@ -1,0 +1,15 @@
+"""Waiting for a thread that eventlet may have patched."""
+
+from __future__ import annotations
+
+import sys
+import threading
+
+
+def join_thread(thread: threading.Thread, timeout: float | None) -> None:
+    """Like ``thread.join(timeout)``, which under eventlet on Python 3.13 and later raises when the timeout expires."""
+    try:
+        thread.join(timeout)
+    except getattr(sys.modules.get("eventlet"), "Timeout", ()) as error:
+        if error.seconds is not timeout:  # the application's own timeout
+            raise
