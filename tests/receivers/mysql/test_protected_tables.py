@@ -227,6 +227,8 @@ def test_long_resource_name_does_not_truncate_error_hint(bench, store):
 
 def test_audit_mode_records_each_unfenced_statement_without_waiting(bench, store, caller):
     store.protect("orders", resource="order-{id}", audit=True)
+    # With snapshot isolation, MariaDB's default from 11.6.2, the caller could not update the row that changes below.
+    run(caller, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
     fence(caller, "order-1", 7)
     bench.sql("UPDATE orders SET n = 5")
     with bench.connection.cursor() as cursor:

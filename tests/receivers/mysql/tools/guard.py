@@ -1,9 +1,9 @@
 """Shared helpers for the tests of the fence procedure and protected tables."""
 
 import contextlib
-import os
 import shutil
 import subprocess
+import tempfile
 
 import pytest
 
@@ -52,6 +52,8 @@ def client(bench, *arguments, script="", program="mysql"):
     if not shutil.which(program):
         pytest.skip(f"needs {program}")
     server = bench.server
-    command = [program, "--no-defaults", f"-h{server.host}", f"-P{server.port}", "-uroot", *arguments, bench.database]
-    environment = {**os.environ, "MYSQL_PWD": server.password}
-    return subprocess.run(command, input=script, env=environment, capture_output=True, text=True, check=False)
+    # MySQL's client warns about a password on the command line, and MariaDB 11.8's about one in MYSQL_PWD.
+    with tempfile.NamedTemporaryFile("w", buffering=1) as options:
+        options.write(f'[client]\nuser=root\npassword="{server.password}"\n')
+        command = [program, f"--defaults-file={options.name}", f"-h{server.host}", f"-P{server.port}", *arguments]
+        return subprocess.run([*command, bench.database], input=script, capture_output=True, text=True, check=False)
