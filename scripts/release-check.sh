@@ -6,7 +6,8 @@
 set -u
 
 # ci includes the first tier on the newest Pythons. The version in a step's name can be replaced by another one.
-steps=(demo ci docs python-3.12 python-3.13 second-tier-3.15 test-newest test-lowest test-fallback debian-13 campaign long)
+# The second tier compiles uWSGI, which needs libpython, and conda-forge's python package omits that from 3.15 on.
+steps=(demo ci docs python-3.12 python-3.13 second-tier-3.14 test-newest test-lowest test-fallback debian-13 campaign long)
 
 cd "$(dirname "$0")/.." || exit
 root=$PWD
