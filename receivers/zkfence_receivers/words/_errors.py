@@ -6,7 +6,7 @@
     ├── InvalidName            an invalid lock or resource name
     ├── InvalidToken           not a fencing token
     ├── InvalidStamp           not a stamp, or one of a newer format
-    ├── TurnHeld               a request would deadlock with an open transaction or pipeline of its grant and resource
+    ├── TurnHeld               a request would deadlock with an open transaction of its grant and resource
     ├── RetryableError         an additional base class of the errors after which a job can be retried
     ├── zkfence.LockError      errors raised by locks; see zkfence
     └── ReceiverError
