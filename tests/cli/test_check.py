@@ -291,3 +291,15 @@ def test_check_requires_acl_option_if_acl_cannot_be_inherited(zkfence_ensemble, 
     flags = "--zk", zkfence_ensemble.hosts, "--namespace", make_namespace(*others), "--zk-auth", "digest:a:pw"
     assert check(*flags).status == 1
     assert check(*flags, "--acl", format_acl(others)).status == 0
+
+
+@pytest.mark.slow
+def test_single_address_of_ensemble_gets_hint_and_stays_healthy() -> None:
+    with LocalEnsemble(2, durable=False) as ensemble:
+        for address in ensemble.hosts.split(","):
+            report = check("--zk", address)
+            assert (report.status, report.findings["addresses"]["status"]) == (0, "ok")
+            assert f"{address},{address}" in report.describe("addresses")
+        for hosts in (ensemble.hosts, f"{address},{address}"):
+            report = check("--zk", hosts)
+            assert (report.status, "addresses" in report.findings) == (0, False)

@@ -6,7 +6,7 @@ import re
 import socket
 import statistics
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -37,6 +37,7 @@ class ServerState:
     is_leader: bool = False
     settings: Mapping[str, str] = field(default_factory=dict)
     connections: int | None = None
+    is_in_ensemble: bool = False
 
 
 def check_servers(hosts: Sequence[tuple[str, int]], seconds: float, config: Config) -> list[ServerState]:
@@ -74,6 +75,19 @@ def check_quorum(servers: Sequence[ServerState]) -> Finding:
         )
     leader = f", the leader is {leaders[0]}" if leaders else ""
     return Finding("quorum", Status.OK, f"{len(serving)} of {len(servers)} servers are available{leader}")
+
+
+def check_addresses(hosts: Sequence[tuple[str, int]], servers: Sequence[ServerState]) -> Iterator[Finding]:
+    """Yield a hint if a client has no second address to try. It is not a warning: a probe may target one server."""
+    # The counts differ if an address is listed twice, or if a name resolves to several servers.
+    if len(hosts) == len(servers) == 1 and servers[0].is_in_ensemble:
+        name = servers[0].finding.name
+        yield Finding(
+            "addresses",
+            Status.OK,
+            "only one address of the ensemble is listed, so a client loses its locks if its server hangs",
+            f"List every server or, if this is a load balancer, list it twice: {name},{name}",
+        )
 
 
 def _check_host(host: str, port: int, timeout: float, config: Config) -> list[ServerState]:
@@ -117,7 +131,8 @@ def _check_address(name: str, probe: Probe, config: Config) -> ServerState:
         advice = "Writes are slow. Check the disk of its dataLogDir and the network between the servers"
     facts = f"{mode}, {f'ZooKeeper {release[0]}, ' if release else ''}reads in {_ms(reading)}, writes in {_ms(writing)}"
     finding = Finding(name, Status.WARNING if advice else Status.OK, f"{address}{facts}", advice)
-    return ServerState(finding, ip, True, mode in ("leader", "standalone"), settings, connections)
+    is_in_ensemble = mode in ("leader", "follower", "observer")
+    return ServerState(finding, ip, True, mode in ("leader", "standalone"), settings, connections, is_in_ensemble)
 
 
 def _parse_fields(response: str, separator: str) -> dict[str, str]:
