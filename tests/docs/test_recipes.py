@@ -178,6 +178,12 @@ def test_hung_holder_is_released_and_cannot_write(zk, store, hold_at_most):
         assert file.read() == b"new"
 
 
+@pytest.mark.parametrize("limit", ["1s", timedelta(seconds=1), None])
+def test_limit_that_is_not_a_number_is_rejected(zk, hold_at_most, limit):
+    with pytest.raises((TypeError, ValueError)), hold_at_most(FencedLock(zk, "report"), limit):
+        pass
+
+
 def test_holder_that_finishes_in_time_leaves_no_timer(zk, hold_at_most):
     lock = FencedLock(zk, "report")
     with hold_at_most(lock, 3600) as grant:

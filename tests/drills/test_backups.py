@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from .tools.procedures import Operator, commands
 from .tools.reports import VALUE, Reports
 
 NO_MARKS = "restored without them"
+SERVICE_USER = os.geteuid() or 65534  # only root can act as two users
 
 
 @pytest.fixture
@@ -45,6 +47,23 @@ def files(tmp_path, run):
 
 
 @pytest.fixture
+def target(tmp_path, files):
+    """Moves the file store to another directory, and leaves a symbolic link at its path."""
+    (tmp_path / "volume").mkdir()
+    target = Path(files).rename(tmp_path / "volume/data")
+    Path(files).symlink_to(target)
+    return target
+
+
+def as_service_user(command):
+    if os.geteuid() == SERVICE_USER:
+        return command
+    # The interpreter and tmp_path may be private to root. zkfence compares owners, whatever the capabilities.
+    user = f"--reuid={SERVICE_USER} --inh-caps=+dac_override --ambient-caps=+dac_override"
+    return f"PYTHONDONTWRITEBYTECODE=1 setpriv {user} sh -ec {shlex.quote(command)}"
+
+
+@pytest.fixture
 def bucket(zkfence_s3, zkfence_namespace, tmp_path, monkeypatch):
     for name in [name for name in os.environ if name.startswith(("AWS_", "RCLONE_"))]:
         monkeypatch.delenv(name)
@@ -65,16 +84,17 @@ def bucket(zkfence_s3, zkfence_namespace, tmp_path, monkeypatch):
 def test_files_are_verified_and_restored_from_archive(reports, run, files):
     (back_up,) = commands("backups.md", "Backing up files")
     restore, check = commands("backups.md", "Restoring files")
-    check_spare, show, get = commands("backups.md", "Verifying a backup")
+    (verify,) = commands("backups.md", "Verifying a backup")
     (restore_value,) = commands("backups.md", "Restoring one value")
     reports.write(files, jobs=3)
     run(back_up)
     reports.write(files)
 
     run(restore.replace("-C /srv", "-C /srv/spare"))
-    assert NO_MARKS not in run(check_spare)
-    assert "last written by" in run(show)
-    assert int(run(get)) == 3
+    verified = run(verify)
+    assert NO_MARKS not in verified
+    assert "last written by" in verified
+    assert int(verified.splitlines()[-1]) == 3
     with reports.busy(files):
         run(restore_value)
     run(restore_value)
@@ -85,6 +105,48 @@ def test_files_are_verified_and_restored_from_archive(reports, run, files):
     run(restore)
     assert NO_MARKS not in run(check)
     reports.audit(files, 3)
+
+
+@pytest.mark.filterwarnings("error:.*after the commit")
+def test_linked_store_of_service_user_is_restored(reports, run, files, target):
+    (back_up,) = commands("backups.md", "Backing up files")
+    restore, check = commands("backups.md", "Restoring files")
+    (verify,) = commands("backups.md", "Verifying a backup")
+    (restore_value,) = commands("backups.md", "Restoring one value")
+    reports.write(f"file://{files}?file_mode=644", jobs=3)
+    run(f"chown -R {SERVICE_USER} {target}")
+    run(back_up)
+    shutil.rmtree(target)
+
+    run(restore.replace("-C /srv", "-C /srv/spare"))
+    assert int(run(as_service_user(verify)).splitlines()[-1]) == 3
+    run(restore.replace("-C /srv", "-C volume") + f" && mv volume/reports {target}")
+    assert NO_MARKS not in run(as_service_user(check))
+    run(as_service_user(restore_value))
+
+    assert {path.lstat().st_uid for path in (target, *target.rglob("*"))} == {SERVICE_USER}
+    assert (target / VALUE).stat().st_mode & 0o777 == 0o644
+    run(f"chown -R {os.geteuid()} {target}")
+    reports.audit(files, 3)
+
+
+def test_verification_fails_for_archive_of_only_a_link(reports, run, files, target):
+    (verify,) = commands("backups.md", "Verifying a backup")
+    reports.write(files)
+    run("tar -c -C /srv reports | tar -x -C /srv/spare")
+
+    assert run(verify, status=1) == ""
+
+
+def test_move_of_linked_store_blocks_both_old_paths(reports, run, files, target, tmp_path):
+    reports.write(files, jobs=2)
+
+    run("\n".join(commands("backups.md", "Moving files")))
+
+    for old in (files, target):
+        with pytest.raises(UnsafeStore):
+            FileReceiver(old)
+    reports.audit(f"{tmp_path}/mnt/new/reports", 2)
 
 
 def test_files_are_restored_from_snapshots_of_busy_volume(zookeeper, tmp_path):
@@ -176,3 +238,16 @@ def test_sqlite_is_restored_from_backup_under_load(reports, run, tmp_path):
     assert NO_MARKS not in run(restore)
 
     reports.audit(url, backed_up)
+
+
+def test_restore_of_linked_sqlite_database_discards_its_log(reports, run, tmp_path):
+    back_up, restore = commands("backups.md", "SQLite")
+    (tmp_path / "srv/shop.db").symlink_to(tmp_path / "real.db")
+    url = f"sqlite:///{tmp_path}/srv/shop.db"
+    reports.write(url, jobs=2)
+    run(back_up)
+    run("sqlite3 real.db '.dbconfig no_ckpt_on_close on' 'DELETE FROM zkfence_data'")  # leaves the log, like a crash
+
+    run(restore)
+
+    reports.audit(url, 2)

@@ -182,7 +182,7 @@ class BatchingConnection(StoppableConnection):
             return False
         # Use `with` rather than acquire(blocking=False) and try/finally. Another thread can inject an exception into
         # this one, as Dramatiq's time limit does. If that arrived between acquire() and `try`, the lock would stay
-        # held.
+        # held. On Python 3.14, `with` has such a gap too.
         with self._sending:
             sock = self._socket
             if not self._is_looping or not self._read_sock.sleeps or sock.is_tls:

@@ -73,7 +73,7 @@ class Locks(Generic[T]):
     def hold(self, name: str, resource: str) -> Iterator[HeldLock[T]]:
         """Hold the lock file ``name``. On timeout, raises `StoreBusy` with the last writer's process id.
 
-        The lock is always released on exit, even if a signal handler raises before the acquisition is recorded.
+        The lock is released on exit, even if a signal handler raises before the acquisition is recorded.
         """
         # If this is a forked child that still has its parent's lock files open, `notice_fork` closes them (through
         # `reset_after_fork`), so that they are reopened below. Processes that share an inherited descriptor also share

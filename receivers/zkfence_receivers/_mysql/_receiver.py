@@ -42,34 +42,17 @@ class MySQLReceiver(Receiver):
     pymysql.connect(…)``. The URL or function must select the database that contains your tables. The receiver stores
     its own tables there too. The password can come from the ``MYSQL_PWD`` environment variable.
 
-    The receiver opens at most ``max_connections`` connections (10 by default) and reuses them; a request waits up to
-    ``lock_timeout`` for one. A request made inside a ``transaction()`` block never waits, because that block may hold
-    the last connection, so it may exceed the limit. A forked child opens its own connections.
+    ``max_connections`` limits the pool. The default is 10, and rises temporarily, up to 40, to avoid a deadlock.
 
-    A framework such as FastAPI can open a block in a dependency, and then needs a free thread of its pool to continue
-    the block. If all those threads are waiting for connections, no block can finish and release one. To avoid this
-    deadlock, the default limit rises temporarily, up to 40, while requests wait and no open block is running SQL. A
-    limit that you set never rises.
+    The server terminates a transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout`` for a
+    connection or a locked row, and then raises `StoreBusy`. ``lock_timeout`` must be the longer of the two, so that a
+    request can outlast a stalled transaction. Both must be whole seconds, given as a number, a string such as
+    ``"30s"``, or a ``timedelta``.
 
-    Each claim or change is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates
-    a transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout`` for a locked row and then
-    raises `StoreBusy`. ``lock_timeout`` must be the longer of the two, so that a request can outlast a stalled
-    transaction. Both must be whole seconds, given as a number, a string such as ``"30s"``, or a ``timedelta``.
+    Claims and changes raise `UnsafeStore` if the server is read-only or, unless ``durability="asserted"``, not durable.
+    Driver errors propagate only from your own SQL in ``transaction()``; other failures raise a `ReceiverError`.
 
-    With ``durability="verify"``, each claim or change checks ``innodb_flush_log_at_trx_commit``, ``sync_binlog`` and
-    ``innodb_doublewrite``, and raises `UnsafeStore` if one is unsafe. ``durability="asserted"`` skips these checks.
-    With either value, claims and changes raise `UnsafeStore` while ``read_only`` or the global
-    ``transaction_read_only`` is on. While ``read_only`` is on, reads raise that error too, because the server may be a
-    replica.
-
-    Marks are only as durable as the server: a failover to a lagging replica can lose them. Writes that bypass the
-    receiver are not fenced, unless the table is protected (`protect`).
-
-    Driver errors propagate only from your own SQL in ``transaction()``. Other database failures raise a
-    `ReceiverError`: usually `StoreFailed` if nothing was changed, or `OutcomeUnknown` if that is uncertain. After a
-    lost response, the receiver reconnects and looks up the outcome. If ``database`` is a URL, a request to an
-    unreachable server fails after 20 to 25 seconds. If ``database`` is a function, set ``read_timeout`` on the
-    connections that it opens, or such a request can hang for hours.
+    See ``zkfence docs mysql`` for server settings, failover, network timeouts and unfenced writes.
     """
 
     def __init__(

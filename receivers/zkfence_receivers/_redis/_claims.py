@@ -113,9 +113,9 @@ class Claims:
     def turn(self) -> AbstractContextManager[object]:
         """Return a context manager that holds the request lock of every resource, to keep requests in order.
 
-        With one resource, return the RLock itself, because a ``with`` statement directly on an RLock always releases
-        it. With a wrapper written in Python, an exception from a signal handler, such as KeyboardInterrupt, could
-        interrupt the wrapper and leave the lock held.
+        With one resource, return the RLock itself. An exception from a signal handler, such as KeyboardInterrupt, could
+        interrupt a wrapper written in Python and leave the lock held. A ``with`` statement directly on an RLock has no
+        such gap, except on Python 3.14.
         """
         return self._all_turns() if self._others else self._stamps[self.resource].turn
 
