@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import math
 import os
 import signal
 import sys
@@ -148,6 +149,7 @@ class ExitOnSignals:
         return 128 + self._signal
 
     def _install(self) -> None:
+        self._main = threading.get_ident()  # if gevent patches later, main_thread().ident becomes a greenlet's id
         self._greenlet = _green_thread()
         # Under eventlet, current_thread() does not return main_thread() in the main greenlet.
         is_main_greenlet = self._greenlet is not None and self._greenlet.parent is None
@@ -226,6 +228,8 @@ class ExitOnSignals:
             return
         if _is_swallowed(frame, green=self._greenlet is not None) and self._task is None:
             self._send(_Event.POSTPONED)
+            if not _is_swallowed(frame, green=False) and not _in_library_thread(frame):
+                raise SystemExit(self._status)  # otherwise this green thread might never yield to the watchdog
             return
         self._state = _State.UNWINDING
         if self._task is None:
@@ -239,12 +243,15 @@ class ExitOnSignals:
 
     # --- watchdog thread ---------------------------------------------------------------------------------------------
 
-    def _receive(self, timeout: float = threading.TIMEOUT_MAX / 2) -> _Event | None:
+    def _receive(self, timeout: float = math.inf) -> _Event | None:
         """Return the next event, or ``None`` after ``timeout`` seconds."""
         deadline = time.monotonic() + timeout
         while not self._events and (remaining := deadline - time.monotonic()) > 0:
             # After a signal handler returns, eventlet's hub resumes its sleep without noticing the release.
-            self._wakeup.acquire(timeout=remaining if self._greenlet is None else min(remaining, _TICK))
+            if threading.get_ident.__module__.startswith("eventlet"):
+                remaining = min(remaining, _TICK)
+            # Set no needless timeout, because gevent.wait() does not return while a timer is pending.
+            self._wakeup.acquire(timeout=-1 if remaining == math.inf else remaining)
         return self._events.popleft() if self._events else None
 
     def _watch(self) -> None:
@@ -281,13 +288,12 @@ class ExitOnSignals:
 
     def _request_interrupt(self) -> None:
         """Signal the main thread so that the handler interrupts it, unless it was already interrupted."""
-        main = threading.main_thread().ident
         if self._state is _State.SIGNALLED and self._greenlet is not None:
             # A signal's handler would run in the current greenlet, and so interrupt the watchdog itself.
             threading.Thread(target=self._interrupt_greenlet, name="zkfence-interrupt", daemon=True).start()
-        elif self._state is _State.SIGNALLED and main is not None:
+        elif self._state is _State.SIGNALLED:
             self._interrupt_requested = True
-            signal.pthread_kill(main, self._signal)
+            signal.pthread_kill(self._main, self._signal)
 
     def _interrupt_greenlet(self) -> None:
         """Interrupt the main greenlet. This needs a separate green thread, because ``throw`` never switches back."""
@@ -387,6 +393,16 @@ def _green_thread() -> Any:
     """Return the current greenlet if gevent or eventlet has patched threads, and otherwise ``None``."""
     greenlet = sys.modules.get("greenlet")
     return None if greenlet is None or isinstance(threading.get_ident, BuiltinFunctionType) else greenlet.getcurrent()
+
+
+def _in_library_thread(frame: FrameType | None) -> bool:
+    """Return whether ``frame`` is in a thread of zkfence or kazoo, which must keep running to release the locks."""
+    outermost = None
+    while frame is not None and frame.f_code.co_name != "_bootstrap_inner":
+        if (module := frame.f_globals.get("__name__", "")) != "threading":
+            outermost = module
+        frame = frame.f_back
+    return outermost is None or outermost.startswith(("zkfence", "kazoo"))
 
 
 def _is_swallowed(frame: FrameType | None, *, green: bool) -> bool:

@@ -101,3 +101,51 @@ thread.join()
 
 def test_other_threads_are_rejected(patch):
     assert terminate([patch, IMPORTS, IN_THREAD]) == (0, "True\n")
+
+
+WAIT_FOR_ALL = """
+import gevent
+with exit_on_signals():
+    gevent.spawn(time.sleep, 0.01)
+    print(gevent.wait(timeout=20))
+"""
+
+
+def test_watchdog_does_not_keep_gevent_waiting():
+    assert terminate([PATCHES["gevent"], IMPORTS, WAIT_FOR_ALL]) == (0, "True\n")
+
+
+NEVER_YIELDS = """
+def work():
+    try:
+        print("ready", flush=True)
+        while True:
+            sum(range(1000))
+    finally:
+        print("unwound", flush=True)
+
+with exit_on_signals(grace=600):
+    threading.Thread(target=work, daemon=True).start()
+    time.sleep(600)
+"""
+
+
+@pytest.mark.parametrize("name", ["gevent", "eventlet"])
+def test_green_thread_that_never_yields_is_interrupted(name):
+    assert terminate([PATCHES[name], IMPORTS, NEVER_YIELDS]) == (143, "unwound\n")
+
+
+PATCHED_INSIDE = """
+import os
+try:
+    with exit_on_signals(grace=0.1, interrupt=False):
+        from gevent import monkey; monkey.patch_all()
+        print("ready", flush=True)
+        time.sleep(600)
+except SystemExit as error:
+    os._exit(error.code)  # the interpreter's shutdown can crash if gevent was patched in while threads were running
+"""
+
+
+def test_grace_period_ends_if_gevent_patches_inside_the_block():
+    assert terminate([IMPORTS, PATCHED_INSIDE]) == (143, "")
