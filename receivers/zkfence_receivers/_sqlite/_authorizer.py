@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
 from ..words import ReceiverError, StoreFailed, TransactionEnded
+from ._database import may_be_pool_thread
 from ._tables import TABLES
 
 # PRAGMAs that may take an argument, because they are read-only or are undone by a rollback.
@@ -57,7 +58,7 @@ class Authorizer:
         transaction and `StoreFailed` for other violations, even if the block caught SQLite's error. The caller must
         then roll back. Raises nothing if SQLite ended the transaction and the block ran no further statement.
         """
-        guard = cls(connection)
+        guard, shared = cls(connection), may_be_pool_thread()
         connection.set_authorizer(guard._authorize)
         try:
             yield
@@ -70,7 +71,10 @@ class Authorizer:
             # between the end of the transaction and close() would be committed without a fence.
             verdicts = {threading.get_ident(): sqlite3.SQLITE_OK}
             with suppress(sqlite3.Error):  # the block closed the connection
-                connection.set_authorizer(lambda *_: verdicts.get(threading.get_ident(), sqlite3.SQLITE_DENY))
+                if shared:
+                    connection.set_authorizer(lambda *_: verdicts.get(threading.get_ident(), sqlite3.SQLITE_DENY))
+                else:  # sqlite3 rejects other threads, and would swallow a signal handler's exception in a callback
+                    connection.set_authorizer(None)
         try:
             left = guard._violation(sqlite3.SQLITE_SELECT, None, None) if connection.in_transaction else None
         except sqlite3.ProgrammingError:

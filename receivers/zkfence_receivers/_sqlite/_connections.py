@@ -29,7 +29,7 @@ from typing import Final
 from .._shared._fork import after_fork, notice_fork
 from ..words import StoreFailed
 from ..words._stamp_counter import _NO_BLOCK, BlockHold
-from ._database import Connection, DatabaseFile, Prepare
+from ._database import Connection, DatabaseFile, Prepare, may_be_pool_thread
 from ._errors import translate
 
 _FORK_TIMEOUT: Final = 5.0  # seconds that a fork waits for other threads' requests
@@ -288,7 +288,7 @@ class WriteLock:
         because the block continues in another thread. A block on the main thread or an event loop needs that thread.
         """
         if self._block.thread == threading.get_ident():
-            return self._block in _entered.get() or not _may_be_pool_thread()
+            return self._block in _entered.get() or not may_be_pool_thread()
         return self._lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # as in threading.Condition
 
     def acquire(self, deadline: float) -> bool:
@@ -312,12 +312,6 @@ _pools: weakref.WeakSet[SqlitePool] = weakref.WeakSet()
 _unusable: set[str] = set()
 _forking = threading.RLock()
 _held: list[SqlitePool] = []
-
-
-def _may_be_pool_thread() -> bool:
-    with suppress(KeyError, RuntimeError):  # asyncio is not imported, or no event loop runs in this thread
-        return not sys.modules["asyncio"].get_running_loop()
-    return threading.current_thread() is not threading.main_thread()
 
 
 def _is_uwsgi_master() -> bool:

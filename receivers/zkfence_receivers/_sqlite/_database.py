@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 import threading
 import time
 import weakref
@@ -127,7 +128,9 @@ class DatabaseFile:
             uri=True,
             timeout=0,  # `retry` waits for locks instead
             isolation_level=None,  # transactions are explicit
-            check_same_thread=False,
+            # Overlapping calls from two threads can freeze or crash the process, so keep sqlite3's check where a block
+            # has no need to change threads.
+            check_same_thread=private and not may_be_pool_thread(),
             cached_statements=0 if private else 32,
             factory=Connection,
         )
@@ -238,6 +241,13 @@ class DatabaseFile:
 
     def _unsafe(self, reason: str) -> UnsafeStore:
         return UnsafeStore(self.path, f"the database {self.path} cannot be used safely: {reason}")
+
+
+def may_be_pool_thread() -> bool:
+    """Return whether this thread may be a pool's worker: it is not the main thread, and runs no event loop."""
+    with suppress(KeyError, RuntimeError):  # asyncio is not imported, or no event loop runs in this thread
+        return not sys.modules["asyncio"].get_running_loop()
+    return threading.current_thread() is not threading.main_thread()
 
 
 def is_settled(state: DirectoryState) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from contextvars import Context
@@ -82,12 +83,38 @@ def test_thread_cannot_write_between_end_of_transaction_and_close(store, sales, 
         connection.close()
 
     errors = []
-    with suppress(KeyError), store.transaction("a", Grant(7)):
+    with suppress(KeyError), ExitStack() as stack:
+        pool.submit(stack.enter_context, store.transaction("a", Grant(7))).result()
         monkeypatch.setattr(Connection, "close", close)
         if fails:
             raise KeyError
     assert isinstance(errors[0], sqlite3.Error)
     assert sales() == []
+
+
+def test_block_on_main_thread_or_event_loop_rejects_other_threads(store, sales, pool):
+    async def on_loop():
+        with store.transaction("a", Grant(8)) as connection:
+            await asyncio.to_thread(connection.execute, INSERT, [1])
+
+    with pytest.raises(sqlite3.ProgrammingError), store.transaction("a", Grant(7)) as connection:
+        pool.submit(connection.execute, INSERT, [1]).result()
+    with pytest.raises(sqlite3.ProgrammingError):
+        pool.submit(asyncio.run, on_loop()).result()
+    assert sales() == []
+
+
+def test_signal_during_the_end_of_a_block_is_not_swallowed(store):
+    def interrupt(frame, event, function):
+        """Raise as soon as Python code runs after the next statement has started, as a signal handler would."""
+        if started:
+            raise KeyboardInterrupt
+        if event == "c_call" and function.__name__ == "execute":
+            started.append(function)
+
+    started = []
+    with pytest.raises(KeyboardInterrupt), store.transaction("a", Grant(7)):
+        sys.setprofile(interrupt)  # Python removes it when it raises
 
 
 @pytest.mark.slow
