@@ -560,6 +560,29 @@ def test_request_is_retried_if_another_thread_logs_in_first(monkeypatch: pytest.
 
 
 @pytest.mark.slow
+def test_threads_share_one_login_after_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    def record(method: str, *arguments: Any) -> Any:
+        response = post(method, *arguments)
+        answered.append(method)
+        return response
+
+    with LocalEtcd() as server, server.client(user="root", password="secret") as worker:
+        enable_authentication(worker)
+        lock, post, answered = unique_lock(worker), worker._post, list[str]()
+        lock.contenders()
+        server.pause()
+        with pytest.raises(NotConnected):
+            EtcdLock(worker, "brief", ttl=2).contenders()
+        monkeypatch.setattr(worker, "_post", record)
+        threads = [in_thread(lock.contenders) for _ in range(8)]
+        server.resume()
+        for thread in threads:
+            thread.join()
+        assert answered.count("kv/range") >= len(threads)
+        assert answered.count("auth/authenticate") <= 1
+
+
+@pytest.mark.slow
 def test_logged_in_worker_recovers_after_etcd_is_rebuilt(tmp_path: Path) -> None:
     with (
         LocalEtcd(options=[f"--data-dir={tmp_path}/data"]) as server,

@@ -107,6 +107,8 @@ class EtcdClient:
             create_pool(host, port, (self._tls or ssl.create_default_context()) if secure else None)
             for secure, host, port in self._endpoints
         ]
+        # One per server, so that a login on a hung server does not delay those on the others.
+        self._login_locks = [threading.Lock() for _ in self._endpoints]
         self._owner = os.getpid()
 
     def __enter__(self) -> Self:
@@ -197,7 +199,7 @@ class EtcdClient:
     def _request_once(self, method: str, request: Mapping[str, object], timeout: float) -> Any:
         token = self._token  # other threads can replace it, and an error refers to the one that was sent
         if self._login is not None and token is None:
-            token = self._token = self._log_in(self._login, timeout)
+            token = self._shared_login(self._login, timeout)
         try:
             return _parse_response(self._post(method, request, timeout, token))
         except EtcdFailed as error:
@@ -212,6 +214,19 @@ class EtcdClient:
     def _discard_token(self, token: str | None) -> None:
         if self._token == token:  # another thread may have logged in again already
             self._token = None
+
+    def _shared_login(self, login: Mapping[str, object], timeout: float) -> str:
+        """Log in once for all threads. Each held lock has its own, and that many password hashes would stall etcd."""
+        self._connect()
+        lock, until = self._login_locks[self._server_index % len(self._login_locks)], now() + timeout
+        if not lock.acquire(timeout=timeout):
+            raise HTTPError("the login timed out")
+        try:
+            if (token := self._token) is None:
+                token = self._token = self._log_in(login, until - now())
+            return token
+        finally:
+            lock.release()
 
     def _log_in(self, login: Mapping[str, object], timeout: float) -> str:
         try:
