@@ -248,7 +248,7 @@ def reading_topology() -> Iterator[None]:
 class Target:
     """The destination of a request, by default the node that serves its key.
 
-    ``refresh`` reloads the cluster topology first. ``ask_address`` is the host and port from an ASK redirection.
+    ``refresh`` reloads the cluster topology first. ``ask_address`` is the host and port from a redirection.
     ``pause`` is a delay in seconds before sending.
     """
 
@@ -276,8 +276,8 @@ class Redirects:
             return Target(refresh=isinstance(error, ClusterDownError), pause=pause)
         self._remaining -= 1
         if self._remaining > 0:
-            if isinstance(error, MovedError):  # a subclass of AskError
-                return Target()  # `ClusterConnections` has recorded the slot's new address
+            # This includes MovedError. If a migration ends on the source first, the target still needs ASKING, and
+            # would otherwise redirect the request back.
             if isinstance(error, AskError):
                 return Target(ask_address=(error.host, error.port))
             # After a failover, the old master does not always respond with MOVED. It may be down (ConnectionError or

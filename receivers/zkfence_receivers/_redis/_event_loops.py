@@ -71,7 +71,10 @@ class NodePool:
 
     async def get_connection(self) -> DriverConnection:
         connection = cast(DriverConnection, self.node.acquire_connection())
-        if _is_in_other_loop(connection):
+        # Unlike a pool, a node also returns connections that the server has closed. A request that is sent on one has
+        # an unknown outcome, and a delegate cannot retry it.
+        reader = getattr(connection, "_reader", None)
+        if _is_in_other_loop(connection) or (reader is not None and reader.at_eof()):
             await _disconnect(connection)
         return connection
 

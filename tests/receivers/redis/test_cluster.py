@@ -195,6 +195,22 @@ def test_moved_slot_no_longer_needs_its_former_node(cluster, client, prefix, kin
     assert not errors
 
 
+def test_write_succeeds_if_migration_ends_on_the_source_first(cluster, client, prefix):
+    handle = RedisReceiver(client, prefix=prefix).claim("handed-over", stamp(7))
+    handle.write(b"before")
+    slot, source = key_slot(b"handed-over"), node_of(cluster, client, "handed-over")
+    target = next(node for node in cluster.nodes if node is not source)
+    move(cluster, slot, source, target, steps=2)
+    with source.client() as at_source, target.client() as at_target:
+        assign = "CLUSTER", "SETSLOT", slot, "NODE", at_target.execute_command("CLUSTER MYID")
+        at_source.execute_command(*assign)
+        try:
+            handle.write(b"during")
+            assert handle.read() == b"during"
+        finally:
+            at_target.execute_command(*assign)
+
+
 def test_script_follows_migration_and_rejects_other_slots(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str
 ) -> None:
@@ -305,6 +321,19 @@ def test_plain_client_error_suggests_redis_cluster(
     elsewhere = next(node for node in cluster.nodes if node is not node_of(cluster, client, key))
     with elsewhere.client() as plain, pytest.raises(StoreFailed, match="RedisCluster"):
         RedisReceiver(plain, prefix=prefix).claim("r", stamp(7))
+
+
+def test_asyncio_delegate_writes_after_node_restart(cluster, client, prefix):
+    async def run():
+        async with redis.asyncio.RedisCluster(host=node.host, port=node.port) as connection:
+            handle = await aio.RedisReceiver(connection, prefix=prefix).claim("r", stamp(7, None))
+            for step in node.stop, node.restart, cluster.wait_until_ready:
+                await asyncio.to_thread(step)
+            await handle.write(b"after")
+            assert await handle.read() == b"after"
+
+    node = node_of(cluster, client, "r")
+    asyncio.run(run())
 
 
 def test_receiver_reconnects_after_node_restart(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
