@@ -100,7 +100,8 @@ def test_repair_commands_add_margin_wherever_it_fits(epoch: int, above: str) -> 
         receivers.WrongNamespace("report-7", STAMP, mark),
     ):
         assert error.command.endswith(f" --above {above}")
-        assert f"`zkfence docs repair`, then run `{error.command}`" in str(error)
+        assert "zkfence docs repair" in str(error)
+        assert str(error).split("`")[1] == error.command
 
 
 def test_collision_of_etcd_tokens_does_not_blame_zookeeper() -> None:

@@ -225,7 +225,8 @@ def _with_margin(seen: Token) -> str:
 
 
 def _repair_advice(command: str) -> str:
-    return f"complete the checks in `zkfence docs repair`, then run `{command}`"
+    # Scripts may take the first text in backticks as the repair command.
+    return f"complete the checks in the repair guide (zkfence docs repair), then run `{command}`"
 
 
 def _is_etcd_lock(*locks: str) -> bool:
