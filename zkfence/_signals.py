@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import atexit
 import contextlib
 import math
@@ -227,9 +228,12 @@ class ExitOnSignals:
         if self._state is not _State.SIGNALLED:
             return
         if _is_swallowed(frame, green=self._greenlet is not None) and self._task is None:
-            self._send(_Event.POSTPONED)
             if not _is_swallowed(frame, green=False) and not _in_library_thread(frame):
-                raise SystemExit(self._status)  # otherwise this green thread might never yield to the watchdog
+                # Schedule the main greenlet's interrupt first. If that greenlet waits for this thread, it would
+                # otherwise resume, and be interrupted during its cleanup. Unlike Thread.start(), this does not yield.
+                _thread.start_new_thread(self._interrupt_greenlet, ())
+                raise SystemExit(self._status)  # otherwise this green thread might never yield
+            self._send(_Event.POSTPONED)
             return
         self._state = _State.UNWINDING
         if self._task is None:

@@ -135,6 +135,33 @@ def test_green_thread_that_never_yields_is_interrupted(name):
     assert terminate([PATCHES[name], IMPORTS, NEVER_YIELDS]) == (143, "unwound\n")
 
 
+WAITS_FOR_THREAD = """
+from concurrent.futures import ThreadPoolExecutor
+
+def work():
+    time.sleep(0.1)  # the main greenlet starts to wait
+    print("ready", flush=True)
+    while True:
+        sum(range(1000))
+
+with exit_on_signals(grace=600), ThreadPoolExecutor() as pool:
+    try:
+        {wait}
+        print("published", flush=True)
+    finally:
+        time.sleep(0.5)
+        print("cleaned up", flush=True)
+"""
+
+
+@pytest.mark.parametrize("name", ["gevent", "eventlet"])
+@pytest.mark.parametrize(
+    "wait", ["pool.submit(work).result()", "(t := threading.Thread(target=work)).start(); t.join()"]
+)
+def test_main_greenlet_is_interrupted_while_it_waits_for_a_busy_thread(name, wait):
+    assert terminate([PATCHES[name], IMPORTS, WAITS_FOR_THREAD.format(wait=wait)]) == (143, "cleaned up\n")
+
+
 PATCHED_INSIDE = """
 import os
 try:
