@@ -6,6 +6,8 @@ import json
 import os
 import shutil
 import signal
+import subprocess
+import sys
 import threading
 import time
 import uuid
@@ -580,6 +582,23 @@ def test_threads_share_one_login_after_an_outage(monkeypatch: pytest.MonkeyPatch
             thread.join()
         assert answered.count("kv/range") >= len(threads)
         assert answered.count("auth/authenticate") <= 1
+
+
+PATCHED_LATE = """
+import sys, gevent.monkey
+from zkfence.etcd import EtcdClient, EtcdLock
+client = EtcdClient(sys.argv[1], user="root", password="secret")
+gevent.monkey.patch_all(ssl=False)
+jobs = [gevent.spawn(lambda n: EtcdLock(client, f"job-{n}").acquire(timeout=10).release(), n) for n in range(4)]
+gevent.joinall(jobs, raise_error=True)
+"""
+
+
+@pytest.mark.slow
+def test_greenlets_log_in_if_gevent_patches_after_the_client_is_created() -> None:
+    with LocalEtcd() as server, server.client() as admin:
+        enable_authentication(admin)
+        subprocess.run([sys.executable, "-c", PATCHED_LATE, server.endpoint], check=True, timeout=60)
 
 
 @pytest.mark.slow

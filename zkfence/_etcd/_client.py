@@ -107,8 +107,7 @@ class EtcdClient:
             create_pool(host, port, (self._tls or ssl.create_default_context()) if secure else None)
             for secure, host, port in self._endpoints
         ]
-        # One per server, so that a login on a hung server does not delay those on the others.
-        self._login_locks = [threading.Lock() for _ in self._endpoints]
+        self._login_locks: dict[object, threading.Lock] = {}
         self._owner = os.getpid()
 
     def __enter__(self) -> Self:
@@ -218,7 +217,10 @@ class EtcdClient:
     def _shared_login(self, login: Mapping[str, object], timeout: float) -> str:
         """Log in once for all threads. Each held lock has its own, and that many password hashes would stall etcd."""
         self._connect()
-        lock, until = self._login_locks[self._server_index % len(self._login_locks)], now() + timeout
+        # One lock per server, so that a login on a hung server does not delay those on the others. If gevent patches
+        # threading.Lock later, new locks are needed: a greenlet that waits for a native one also blocks its holder.
+        key = self._server_index % len(self._connections), threading.Lock
+        lock, until = self._login_locks.setdefault(key, threading.Lock()), now() + timeout
         if not lock.acquire(timeout=timeout):
             raise HTTPError("the login timed out")
         try:
