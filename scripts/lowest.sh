@@ -14,3 +14,5 @@ python=$("$uv" python find --system 3.11 2>/dev/null) || python=.venv/bin/python
 # Old Starlette releases need httpx for their test client.
 "$uv" pip install --quiet --python build/lowest --requirements build/lowest/versions.txt \
     --group build --group test --group test-all --editable . httpx
+# The S3 tests look for SeaweedFS beside their interpreter, and scripts/setup.sh installs it only in .venv.
+ln -s ../../../.venv/bin/weed build/lowest/bin/
