@@ -45,7 +45,8 @@ class TransactionRunner:
     def run(
         self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> Iterator[Connection]:
-        block, resources = TransactionBlock(requests), [request.resource for request in requests]
+        block = TransactionBlock(requests, outcomes=joined.outcomes if joined else [])
+        resources = [request.resource for request in requests]
         borrowed = self._join(joined) if joined else self._sessions.borrow(resources, for_users=True)
         with borrowed as session:
             opener = BlockOpener(session, self._settings, self._requests.cache, block, isolation)
@@ -137,7 +138,7 @@ class TransactionRunner:
                     raise
                 error.add_note(str(outcome))
         else:
-            with contextlib.suppress(ConnectionLost, pymysql.Error), annotate_outcome(error):
+            with contextlib.suppress(ConnectionLost, pymysql.Error), annotate_outcome(block, error):
                 if _has_ended(session):
                     self._resolve(session, block, None)
 

@@ -71,7 +71,7 @@ def open_block(
             transaction = yield from _open_with_locks(protocol, requests, level, restartable=label is None)
     except (psycopg.Error, ConnectionLost, Unreachable) as error:
         raise translate(requests[0].resource, error) from error
-    return PostgresBlock(requests, transaction, label, outer)
+    return PostgresBlock(requests, transaction, label, outer, outcomes=joined.outcomes if joined else [])
 
 
 def _join(joined: Joined) -> Steps[str]:
@@ -224,7 +224,7 @@ def explain_error(
         yield Rollback()
     except (psycopg.Error, ConnectionLost):  # rollback fails during a COPY; the connection will be closed
         return
-    with nullcontext() if isinstance(cause, ReadOnlySqlTransaction) else annotate_outcome(error):
+    with nullcontext() if isinstance(cause, ReadOnlySqlTransaction) else annotate_outcome(block, error):
         yield from _resolve_outcome(protocol, block, None, by_user=True)
 
 

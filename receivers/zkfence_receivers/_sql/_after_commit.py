@@ -32,7 +32,8 @@ def report_commit(error: BaseException, ended: TransactionEnded) -> None:
         raise ended from error
     if _reports_outcome(error):
         raise ended from error
-    error.add_note(str(ended))
+    if str(ended) not in getattr(error, "__notes__", ()):  # both an ORM's block and its fence may report the commit
+        error.add_note(str(ended))
 
 
 def note_interrupted_commit(error: BaseException, resource: str) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from .._receiver import Request
@@ -113,9 +113,13 @@ class BlockRequest(Request):
 
 @dataclass(frozen=True, slots=True)
 class TransactionBlock:
-    """A transaction that has locked the marks of ``requests`` and recorded the requests in them."""
+    """A transaction that has locked the marks of ``requests`` and recorded the requests in them.
+
+    `annotate_outcome` adds an error to ``outcomes`` if a block that failed has, or may have, committed.
+    """
 
     requests: Sequence[BlockRequest]
+    outcomes: list[ReceiverError] = field(default_factory=list, kw_only=True)
 
     @property
     def resource(self) -> str:
@@ -164,21 +168,24 @@ class TransactionBlock:
 
 
 @contextmanager
-def annotate_outcome(error: Exception) -> Generator[None, None, None]:
+def annotate_outcome(block: TransactionBlock, error: Exception) -> Generator[None, None, None]:
     """Wrap a call of `TransactionBlock.resolve` that is made because the user's block raised ``error``.
 
     The user's program would assume from ``error`` that everything was rolled back, but the block's own SQL may have
     committed the transaction earlier. In that case, `report_commit` adds a note to ``error`` or raises
-    `TransactionEnded` in its place. If the outcome is unknown, ``error`` gets a note, unless it is a `RetryableError`:
-    then `OutcomeUnknown` is raised in its place, because a retry could repeat committed statements.
+    `TransactionEnded` in its place. If the outcome is unknown, ``error`` gets a note, unless it is a `RetryableError`
+    or reports a rollback: then `OutcomeUnknown` is raised in its place, because a retry could repeat committed
+    statements.
     """
     try:
         yield
     except TransactionEnded as ended:
         if ended.committed:
+            block.outcomes.append(ended)
             report_commit(error, ended)
     except OutcomeUnknown as unknown:
-        if isinstance(error, RetryableError):
+        block.outcomes.append(unknown)
+        if isinstance(error, RetryableError) or (isinstance(error, TransactionEnded) and not error.committed):
             raise unknown from error
         error.add_note(str(unknown))
 

@@ -9,7 +9,7 @@ import pytest
 import sqlalchemy.exc
 
 from zkfence import LockLost, LockTimeout, RetryableError
-from zkfence_receivers import OutcomeUnknown, StoreBusy, TransactionEnded
+from zkfence_receivers import OutcomeUnknown, Stamp, StoreBusy, Token, TransactionEnded
 
 from .tools.databases import Grant, Postgres
 from .tools.orms import SESSIONS, Core, Django, SyncSession, only
@@ -103,3 +103,52 @@ def test_own_commit_is_reported_while_the_caller_handles_another_error(db, orm):
     assert db.things == {1: 0, 2: 2}
     assert caught.value.committed
     assert not hasattr(earlier, "__notes__")
+
+
+def roll_back_in_handler(orm, *, reraise=False):
+    try:
+        raise LookupError
+    except LookupError:
+        orm.end("rollback")
+        if reraise:
+            raise
+
+
+@only(Core, SyncSession)
+def test_own_commit_is_reported_if_the_block_rolls_back_in_an_except_clause(db, orm):
+    with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
+        orm.add(2)
+        orm.run("COMMIT")
+        roll_back_in_handler(orm)
+    assert db.things == {1: 0, 2: 2}
+    assert caught.value.committed
+
+
+@only(Core, SyncSession)
+def test_error_that_is_raised_again_after_a_rollback_keeps_its_class(db, orm):
+    with pytest.raises(LookupError) as caught, orm.block(orm.claim()):
+        orm.add(2)
+        orm.run("COMMIT")
+        roll_back_in_handler(orm, reraise=True)
+    assert db.things == {1: 0, 2: 2}
+    [note] = caught.value.__notes__
+    assert "are committed" in note
+
+
+@only(Core, SyncSession, Django)
+@pytest.mark.parametrize("in_handler", [False, True])
+@pytest.mark.parametrize("commits", [False, True])
+def test_delegate_reports_a_rollback_only_if_it_committed_nothing(db, orm, in_handler, commits):
+    handle = orm.claim(Stamp(Token(7)))  # an unnumbered request leaves no trace in the mark
+    handle.write(b"")
+    with pytest.raises(OutcomeUnknown if commits else TransactionEnded), orm.block(handle):
+        orm.add(2)
+        if commits:
+            orm.run("COMMIT")
+        if orm.kind is Django:
+            django.db.transaction.set_rollback(True, using=orm.alias)
+        elif in_handler:
+            roll_back_in_handler(orm)
+        else:
+            orm.end("rollback")
+    assert (2 in db.things) == commits

@@ -6,7 +6,7 @@ import contextlib
 import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 from ...words import ReceiverError, TransactionEnded
@@ -33,7 +33,7 @@ class Joined:
     The fence sets ``lost`` and ``before_statement`` for the adapter. ``lost`` means that the connection is unusable, so
     the ORM must discard it. ``before_statement`` is a check that the adapter must run, through `check_statement`,
     before each of the user's statements. The PostgreSQL receiver uses this check to reject statements after the user's
-    SQL has ended the transaction.
+    SQL has ended the transaction. ``outcomes`` becomes the list of that name in `TransactionBlock`.
     """
 
     connection: Any
@@ -43,6 +43,7 @@ class Joined:
     # SQLAlchemy's DB-API adapter, pool and events.
     owner: Any = None
     before_statement: Callable[[Any], None] | None = None
+    outcomes: list[ReceiverError] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.connection = unwrapped(self.connection)
@@ -180,6 +181,11 @@ class OrmBlock(ABC):
             fence.__exit__(type(error), error, error.__traceback__)
         except BaseException as fence_error:
             self._guard.ended = self._fence_error = fence_error
+        else:
+            # If the block's SQL had committed, the fence has only added a note to `error`. The block may have caught
+            # that error and rolled back in its `except` clause, so the block's own exit must report the outcome too.
+            if self._joined.outcomes:
+                self._guard.ended = self._joined.outcomes.pop()
 
 
 def stale_object(resource: str, instance: object, key: object, fields: Iterable[str]) -> ReceiverError:
