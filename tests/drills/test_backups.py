@@ -251,3 +251,12 @@ def test_restore_of_linked_sqlite_database_discards_its_log(reports, run, tmp_pa
     run(restore)
 
     reports.audit(url, 2)
+
+
+def test_restore_of_missing_sqlite_backup_keeps_recent_commits(run, tmp_path):
+    _, restore = commands("backups.md", "SQLite")
+    run("sqlite3 /srv/shop.db 'PRAGMA journal_mode = WAL' '.dbconfig no_ckpt_on_close on' 'CREATE TABLE recent (id)'")
+
+    assert "No such file" in run(f"{restore} || true")
+
+    assert "recent" in run("sqlite3 /srv/shop.db .tables")
