@@ -45,7 +45,7 @@ class TransactionRunner:
     def run(
         self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> Iterator[Connection]:
-        block = TransactionBlock(requests, outcomes=joined.outcomes if joined else [])
+        block = TransactionBlock(requests, own_commits=joined.own_commits if joined else [])
         resources = [request.resource for request in requests]
         borrowed = self._join(joined) if joined else self._sessions.borrow(resources, for_users=True)
         with borrowed as session:

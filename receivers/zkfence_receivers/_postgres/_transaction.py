@@ -71,7 +71,7 @@ def open_block(
             transaction = yield from _open_with_locks(protocol, requests, level, restartable=label is None)
     except (psycopg.Error, ConnectionLost, Unreachable) as error:
         raise translate(requests[0].resource, error) from error
-    return PostgresBlock(requests, transaction, label, outer, outcomes=joined.outcomes if joined else [])
+    return PostgresBlock(requests, transaction, label, outer, own_commits=joined.own_commits if joined else [])
 
 
 def _join(joined: Joined) -> Steps[str]:

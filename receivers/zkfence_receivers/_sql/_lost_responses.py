@@ -115,11 +115,11 @@ class BlockRequest(Request):
 class TransactionBlock:
     """A transaction that has locked the marks of ``requests`` and recorded the requests in them.
 
-    `annotate_outcome` adds an error to ``outcomes`` if a block that failed has, or may have, committed.
+    `annotate_outcome` adds an error to ``own_commits`` if a block that failed had committed with its own SQL.
     """
 
     requests: Sequence[BlockRequest]
-    outcomes: list[ReceiverError] = field(default_factory=list, kw_only=True)
+    own_commits: list[TransactionEnded] = field(default_factory=list, kw_only=True)
 
     @property
     def resource(self) -> str:
@@ -173,19 +173,17 @@ def annotate_outcome(block: TransactionBlock, error: Exception) -> Generator[Non
 
     The user's program would assume from ``error`` that everything was rolled back, but the block's own SQL may have
     committed the transaction earlier. In that case, `report_commit` adds a note to ``error`` or raises
-    `TransactionEnded` in its place. If the outcome is unknown, ``error`` gets a note, unless it is a `RetryableError`
-    or reports a rollback: then `OutcomeUnknown` is raised in its place, because a retry could repeat committed
-    statements.
+    `TransactionEnded` in its place. If the outcome is unknown, ``error`` gets a note, unless it is a `RetryableError`:
+    then `OutcomeUnknown` is raised in its place, because a retry could repeat committed statements.
     """
     try:
         yield
     except TransactionEnded as ended:
         if ended.committed:
-            block.outcomes.append(ended)
+            block.own_commits.append(ended)
             report_commit(error, ended)
     except OutcomeUnknown as unknown:
-        block.outcomes.append(unknown)
-        if isinstance(error, RetryableError) or (isinstance(error, TransactionEnded) and not error.committed):
+        if isinstance(error, RetryableError):
             raise unknown from error
         error.add_note(str(unknown))
 

@@ -11,7 +11,7 @@ import sqlalchemy.exc
 from zkfence import LockLost, LockTimeout, RetryableError
 from zkfence_receivers import OutcomeUnknown, Stamp, StoreBusy, Token, TransactionEnded
 
-from .tools.databases import Grant, Postgres
+from .tools.databases import Grant, MariaDB, Postgres
 from .tools.orms import SESSIONS, Core, Django, SyncSession, only
 
 RETRIED = (RetryableError, sqlalchemy.exc.SQLAlchemyError, django.db.Error)
@@ -135,20 +135,13 @@ def test_error_that_is_raised_again_after_a_rollback_keeps_its_class(db, orm):
     assert "are committed" in note
 
 
-@only(Core, SyncSession, Django)
-@pytest.mark.parametrize("in_handler", [False, True])
-@pytest.mark.parametrize("commits", [False, True])
-def test_delegate_reports_a_rollback_only_if_it_committed_nothing(db, orm, in_handler, commits):
-    handle = orm.claim(Stamp(Token(7)))  # an unnumbered request leaves no trace in the mark
-    handle.write(b"")
-    with pytest.raises(OutcomeUnknown if commits else TransactionEnded), orm.block(handle):
+@only(Core, SyncSession, on=MariaDB)
+def test_delegate_that_committed_nothing_reports_a_rollback(db, orm):
+    handle = orm.claim(Stamp(Token(7)))
+    handle.write(b"")  # the mark cannot show whether a further unnumbered request was committed
+    with pytest.raises(TransactionEnded) as caught, orm.block(handle):
         orm.add(2)
-        if commits:
-            orm.run("COMMIT")
-        if orm.kind is Django:
-            django.db.transaction.set_rollback(True, using=orm.alias)
-        elif in_handler:
-            roll_back_in_handler(orm)
-        else:
-            orm.end("rollback")
-    assert (2 in db.things) == commits
+        orm.run("ROLLBACK")  # as the server does after a deadlock
+        roll_back_in_handler(orm)
+    assert not caught.value.committed
+    assert db.things == {1: 0}

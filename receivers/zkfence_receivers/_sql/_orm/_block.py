@@ -33,7 +33,7 @@ class Joined:
     The fence sets ``lost`` and ``before_statement`` for the adapter. ``lost`` means that the connection is unusable, so
     the ORM must discard it. ``before_statement`` is a check that the adapter must run, through `check_statement`,
     before each of the user's statements. The PostgreSQL receiver uses this check to reject statements after the user's
-    SQL has ended the transaction. ``outcomes`` becomes the list of that name in `TransactionBlock`.
+    SQL has ended the transaction. ``own_commits`` becomes the list of that name in `TransactionBlock`.
     """
 
     connection: Any
@@ -43,7 +43,7 @@ class Joined:
     # SQLAlchemy's DB-API adapter, pool and events.
     owner: Any = None
     before_statement: Callable[[Any], None] | None = None
-    outcomes: list[ReceiverError] = field(default_factory=list)
+    own_commits: list[TransactionEnded] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.connection = unwrapped(self.connection)
@@ -183,9 +183,9 @@ class OrmBlock(ABC):
             self._guard.ended = self._fence_error = fence_error
         else:
             # If the block's SQL had committed, the fence has only added a note to `error`. The block may have caught
-            # that error and rolled back in its `except` clause, so the block's own exit must report the outcome too.
-            if self._joined.outcomes:
-                self._guard.ended = self._joined.outcomes.pop()
+            # that error and rolled back in its `except` clause, so the block's own exit must report the commit too.
+            if self._joined.own_commits:
+                self._guard.ended = self._joined.own_commits.pop()
 
 
 def stale_object(resource: str, instance: object, key: object, fields: Iterable[str]) -> ReceiverError:
