@@ -19,7 +19,7 @@ from zkfence.verify import Operation, check, read_history
 from zkfence_receivers import RedisReceiver
 from zkfence_receivers.testing._signals import freeze, thaw
 
-from ..tools.waiting import eventually
+from ..tools.waiting import TIMEOUT, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -105,7 +105,8 @@ lock = zkfence.etcd.EtcdLock(zkfence.etcd.EtcdClient(sys.argv[1]), "stuck", ttl=
 with zkfence.exit_on_signals(grace=0):
     for _ in range(2):
         threading.Thread(target=lambda: (lock.acquire(), time.sleep(600))).start()
-    time.sleep(600)
+    while True:  # a signal that arrives just before a sleep is handled only after it
+        time.sleep(0.2)
 """
 
 
@@ -115,10 +116,11 @@ def test_grace_period_expiry_removes_holders_and_waiters(zkfence_etcd: LocalEtcd
         lock = EtcdLock(etcd, "stuck")
         try:
             eventually(lambda: len(lock.contenders()) == 2, "one thread holds and one waits")
-        finally:
             worker.terminate()
-        eventually(lambda: not lock.contenders(), "the lock is free")
-    assert worker.returncode == 143
+            eventually(lambda: not lock.contenders(), "the lock is free")
+            assert worker.wait(TIMEOUT) == 143
+        finally:
+            worker.kill()
 
 
 @pytest.mark.long

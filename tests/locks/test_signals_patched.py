@@ -30,6 +30,10 @@ def work():
     while True:
         time.sleep(0.5)
 
+def poll():
+    while not stopping.wait(0.5):  # a signal that arrives just before a wait is handled only after it
+        pass
+
 with exit_on_signals({options}) as stopping:
     with connect(sys.argv[1], namespace=sys.argv[2], session_timeout=30) as zk, FencedLock(zk, "job"):
         try:
@@ -40,7 +44,7 @@ with exit_on_signals({options}) as stopping:
 """
 JOBS = {
     "interrupted": ("grace=600", "ready(); work()", "pass"),
-    "polling": ("grace=600, interrupt=False", "ready(); stopping.wait(600)", "pass"),
+    "polling": ("grace=600, interrupt=False", "ready(); poll()", "pass"),
     "outlasts grace": ("grace=0.1, interrupt=False", "ready(); work()", "pass"),
     "cleanup hangs": ("grace=0.1, interrupt=False", "ready(); work()", "work()"),
     "another thread is active": ("grace=600", "threading.Timer(0.1, signal_in_thread).start(); work()", "pass"),
@@ -168,7 +172,8 @@ try:
     with exit_on_signals(grace=0.1, interrupt=False):
         from gevent import monkey; monkey.patch_all()
         print("ready", flush=True)
-        time.sleep(600)
+        while True:
+            time.sleep(0.5)
 except SystemExit as error:
     os._exit(error.code)  # the interpreter's shutdown can crash if gevent was patched in while threads were running
 """
