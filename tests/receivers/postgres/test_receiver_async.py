@@ -163,16 +163,14 @@ def test_unacknowledged_commit_is_resolved(bench: Bench, lost: str) -> None:
 def test_cancelled_block_rolls_back_and_connection_is_reusable(bench: Bench) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim("r", Grant(7))
-        inside = asyncio.Event()
 
         async def change() -> None:
             async with handle.transaction() as conn:
                 await insert(bench, conn, 1)
-                inside.set()
-                await conn.execute("SELECT pg_sleep(60)")
+                await conn.execute(bench.qualify("SELECT pg_sleep(100), '{}'"))
 
         task = asyncio.create_task(change())
-        await inside.wait()
+        await asyncio.to_thread(bench.wait_for_sleeping_session)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task

@@ -88,6 +88,11 @@ class Bench:
     def wait_for_blocked_session(self) -> None:
         assert wait_until(self.waiting, timeout=60.0)
 
+    def wait_for_sleeping_session(self) -> None:
+        """Wait until a statement that names the schema is in ``pg_sleep``. The server ignores an earlier cancel."""
+        sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query ~ '{}'"
+        assert wait_until(lambda: self.sql(sleeping), timeout=60.0)
+
 
 @contextlib.contextmanager
 def long_timeouts(store: PostgresReceiver, lock_timeout: float = 70.0) -> Iterator[None]:
