@@ -122,3 +122,8 @@ def test_redis_changes_under_several_locks(run: Run, zkfence_redis: LocalRedis) 
 @pytest.mark.usefixtures("configured")
 def test_block_left_in_another_thread(run: Run, dsn: str) -> None:
     assert run(sys.executable, "sales.py", dsn) == "[(7,)]\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_sqlite_block_moves_between_pool_threads(run: Run) -> None:
+    assert run(sys.executable, "visits.py", "site.db") == "[(7,)]\n"

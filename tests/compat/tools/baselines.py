@@ -21,6 +21,7 @@ RELEASES: Final = {  # oldest first
     "0.3.0": "ea9a44b8",
     "0.4.0": "a64c62f5",
     "0.5.0": "8906fcde",
+    "0.5.1": "b05feeb6",
 }
 
 
