@@ -137,3 +137,22 @@ def test_fastapi_dependency_serves_concurrent_requests(store, sales):
     with TestClient(app) as client, ThreadPoolExecutor(40) as callers:
         assert list(callers.map(lambda number: client.post(f"/{number}").status_code, range(200))) == [200, 402] * 100
     assert sales() == list(range(0, 200, 2))
+
+
+def test_connection_that_closes_while_another_opens_is_not_a_replacement(store, sales):
+    """Another thread closes its connection right after the new connection's check has first looked at it."""
+    other = store._database.connect(deadline=0)
+    other.directory = None  # as within a clock tick of the WAL's creation
+
+    class Closing(Connection):
+        @property
+        def files(self):
+            self.__class__ = Connection
+            with closing(self):
+                return self.files
+
+    other.__class__ = Closing
+    with store.transaction("sales", Stamp(7)) as connection:
+        connection.execute(INSERT, [1])
+    assert sales() == [1]
+    assert other.files == ()
