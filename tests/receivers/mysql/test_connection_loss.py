@@ -1,4 +1,4 @@
-"""Errors raised when a transaction loses its connection and a newer holder overwrites the mark."""
+"""Errors raised when a transaction loses its connection, or its outcome cannot be read from the mark."""
 
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
@@ -6,7 +6,8 @@ import pymysql
 import pytest
 
 from tests.tools.tiers import slow
-from zkfence_receivers import OutcomeUnknown, StaleToken
+from zkfence import LockLost
+from zkfence_receivers import OutcomeUnknown, StaleToken, Stamp, StoreFailed, TransactionEnded
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import add, mysqlclient
@@ -30,3 +31,41 @@ def test_disconnect_raises_stale_token_only_if_nothing_could_have_committed(benc
             add(successor, 2)
         connection.cursor().execute("SELECT 1")
     assert bench.numbers == ([1, 2] if end else [2])
+
+
+@pytest.mark.parametrize("end", ["killed", "closed"])
+def test_own_commit_is_reported_instead_of_retryable_error(bench, end):
+    with pytest.raises(TransactionEnded) as raised, bench.open().transaction("r", Grant(7)) as connection:
+        add(connection, 1)
+        connection.commit()
+        if end == "closed":
+            connection.close()
+        else:
+            bench.sql("KILL %s", connection.thread_id())
+        raise LockLost("r", "the session expired")
+    assert raised.value.committed
+    assert bench.numbers == [1]
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_error_stays_retryable_without_proof_of_a_commit(bench, has_successor):
+    with pytest.raises(LockLost), bench.open().transaction("r", Grant(7)) as connection:
+        add(connection, 1)
+        connection.cursor().execute("SET @batch = 1")  # some SET statements commit
+        bench.sql("KILL %s", connection.thread_id())
+        if has_successor:
+            bench.open().claim("r", Grant(8)).write(b"newer")
+        raise LockLost("r", "the session expired")
+    assert bench.numbers == []
+
+
+def test_delegate_is_told_not_to_commit(bench):
+    with pytest.raises(OutcomeUnknown, match="do not commit"), bench.open().transaction("r", Stamp(7)) as connection:
+        connection.commit()
+
+
+def test_with_connection_is_named_as_a_cause(bench):
+    block = bench.open().transaction("r", Grant(7))
+    with pytest.raises(StoreFailed, match="`with connection:`"), block as connection, connection:
+        add(connection, 1)
+    assert bench.numbers == []

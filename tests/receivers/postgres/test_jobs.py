@@ -349,3 +349,8 @@ def test_lost_commit_response_is_resolved_using_database_of_session(bench):
             session.exec_driver_sql(bench.qualify("INSERT INTO {}.rows VALUES (1)"))
             proxy.lose_reply(COMMIT)
     assert (proxy.lost, bench.rows) == (True, [1])
+
+
+def test_delegate_is_told_not_to_commit(bench):
+    with pytest.raises(OutcomeUnknown, match="do not commit"), bench.open().transaction("r", Stamp(7)) as connection:
+        connection.execute("COMMIT")
