@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -142,3 +143,23 @@ def test_gateway_client_uses_renewed_certificates(tmp_path: Path) -> None:
             store.mark("r")
         authority.issue_cert("worker").private_key_and_cert_chain_pem.write_to_path(client)
         assert store.mark("r") is None
+
+
+@pytest.mark.parametrize("value", ["second  ", " second", "second\t", "second\N{NO-BREAK SPACE}"])
+def test_whitespace_around_secret_is_kept_with_one_warning(password, monkeypatch, caplog, value):
+    monkeypatch.setenv("SHOP_KEY_FILE", str(password))
+    password.write_text("two words\r\n\n")
+    current = secret("SHOP_KEY")
+    assert not caplog.messages
+    password.write_text(f"{value}\n", encoding="utf-8")
+    assert current() == current() == secret("SHOP_KEY")() == value
+    [message] = caplog.messages
+    assert "SHOP_KEY_FILE starts or ends with whitespace" in message
+    assert "second" not in message
+
+
+def test_secret_of_maximum_size_is_read_whole_from_a_pipe(password, monkeypatch):
+    password.write_text(value := "x" * 2**20)
+    with subprocess.Popen(["cat", password], stdout=subprocess.PIPE) as writer:
+        monkeypatch.setenv("SHOP_KEY_FILE", f"/dev/fd/{writer.stdout.fileno()}")
+        assert secret("SHOP_KEY")() == value

@@ -155,10 +155,11 @@ def _log(folder: str | os.PathLike[str]) -> Iterator[_Transaction]:
 
 def _transactions(path: Path) -> Iterator[_Transaction]:
     """Yield the transactions in one log file, ignoring a truncated one at the end."""
-    log = path.read_bytes()
-    magic, version, _ = _FILE_HEADER.unpack_from(log)
+    with path.open("rb") as file:
+        magic, version, _ = _FILE_HEADER.unpack_from(file.read(_FILE_HEADER.size))
     if magic != _MAGIC or version != _VERSION:
         raise ValueError("not a ZooKeeper transaction log")
+    log = path.read_bytes()
     at = _FILE_HEADER.size
     while at + _RECORD.size <= len(log):
         _, size = _RECORD.unpack_from(log, at)

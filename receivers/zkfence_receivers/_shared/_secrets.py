@@ -6,7 +6,7 @@ import codecs
 import logging
 import os
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Final, Generic, TypeAlias, TypeVar
 
@@ -16,6 +16,7 @@ T = TypeVar("T")
 Secret: TypeAlias = Callable[[], str]  # returns the current value; raises ValueError
 
 _log: Final = logging.getLogger("zkfence.secrets")
+_MAX_SIZE: Final = 2**20  # bytes
 
 
 def secret(name: str) -> Secret | None:
@@ -47,7 +48,10 @@ def input_file(path: str, what: str) -> Path:
 def _read(file: Path, what: str) -> str:
     # The path is left out of the messages: a common mistake is to put the secret itself there.
     try:
-        data = file.read_bytes()
+        with file.open("rb") as stream:
+            data = stream.read(_MAX_SIZE + 1)
+        if len(data) > _MAX_SIZE:
+            raise ValueError(f"the file that {what} points to is larger than 1 MiB; it must contain only the secret")
         text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
     except OSError as error:
         raise ValueError(f"cannot read the file that {what} points to: {error.strerror}") from None
@@ -55,9 +59,16 @@ def _read(file: Path, what: str) -> str:
         text = "\0"
     if "\0" in text:  # this also catches UTF-16 without a byte order mark
         raise ValueError(f"the file that {what} points to is not UTF-8 text")
-    if not trimmed(text):
+    if not (value := trimmed(text)):
         raise ValueError(f"the file that {what} points to is empty")
-    return trimmed(text)
+    if value != value.strip():
+        _warn_about_whitespace(file, what)
+    return value
+
+
+@cache  # warn once per file, although it is read again for every connection
+def _warn_about_whitespace(file: Path, what: str) -> None:
+    _log.warning("the secret in %s starts or ends with whitespace; remove that unless it is part of the secret", what)
 
 
 class Renewable(Generic[T]):
