@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from typing import Protocol
 
@@ -110,4 +111,5 @@ class Grant(GrantBase, BlockingGrant):
             raise
 
     def _start(self, callback: Callable[[Grant], object]) -> None:
-        self._holding.session.client.handler.spawn(self._call, callback, self.lock_name)
+        if not sys.is_finalizing():  # starting a thread would then hang or raise
+            self._holding.session.client.handler.spawn(self._call, callback, self.lock_name)

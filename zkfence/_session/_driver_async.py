@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -322,6 +323,8 @@ async def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
 
     After a timeout or cancellation, deletion continues in the background until it succeeds or the session expires.
     """
+    if sys.is_finalizing():  # the client's threads have stopped, so the nodes remain until the session expires
+        return
     deadline = session.now() + session.session_timeout
     driver = Driver(session, deadline, leave=partial(leave_later, session, attempts))
     try:
