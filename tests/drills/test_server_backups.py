@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +13,7 @@ from tests.tools.waiting import eventually
 from zkfence_receivers import UnsafeStore
 from zkfence_receivers.testing import LocalPostgres, LocalRedis
 
+from .tools.bad_backups import DAMAGES, contents, must_fail
 from .tools.bank import UNAVAILABLE
 from .tools.ledgers import RedisLedger
 from .tools.procedures import Operator, commands
@@ -29,6 +31,8 @@ class RedisSite:
         self.db = RedisLedger(f"redis://{old.host}:{self._address.port}", old.client)
         self.db.create()
         addresses = {"/backup": ".", "/var/lib/redis": str(new.folder), "redis://new.example": new.url}
+        if executable := os.environ.get("ZKFENCE_REDIS_SERVER"):
+            addresses["redis-check-rdb"] = str(Path(executable).with_name("redis-check-rdb"))
         for name, server in (("old", old), ("new", new)):
             addresses[f"-h {name}.example"] = f"-h {server.host} -p {server.port}"
             addresses[f"{name}.example 6379"] = f"{server.host} {server.port}"
@@ -67,6 +71,27 @@ def test_redis_is_restored_from_backup_under_load(cleanup, open_bank):
         bank.wait_for_recovery()
 
     bank.audit()
+
+
+def test_redis_restore_rejects_bad_backups_and_keeps_old_data(cleanup):
+    (back_up,) = commands("backups.md", "Backing up Redis")
+    copy, *_ = commands("backups.md", "Restoring Redis")
+    site = RedisSite(cleanup, LocalRedis())
+    site.run("head -c 10000 /dev/urandom | redis-cli -h old.example -x SET stock")
+    site.run("redis-cli -h new.example SET recent yes")
+    site.new.stop()
+    before = contents(site.new.folder)
+
+    for name, damage in DAMAGES.items():
+        site.run(back_up)
+        damage(Path("dump.rdb"))
+        site.run(must_fail(copy))
+        assert contents(site.new.folder) == before, name
+
+    for command in (back_up, copy, copy, "mv /var/lib/redis/old.*/appendonly* /var/lib/redis"):
+        site.run(command)
+    site.new.restart()
+    assert site.run("redis-cli -h new.example GET recent") == "yes"
 
 
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
@@ -149,6 +174,8 @@ def test_database_is_restored_from_dump_under_load(cleanup, open_bank, heading, 
     with bank.stale_holders():
         with bank.until_restore():
             site.operator.run(back_up)
+        site.operator.run("head -n -20 shop.sql > truncated.sql")
+        assert site.operator.run(must_fail(restore.replace("shop.sql", "truncated.sql"))) == ""
         assert NO_MARKS not in site.operator.run(restore)
         if open_site is mysql_site:
             site.new.migrate()
