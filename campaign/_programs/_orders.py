@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import psycopg
+
 from zkfence_receivers import PostgresHandle
 
 from ._context import Context
@@ -17,7 +19,21 @@ def _append(handle: PostgresHandle, job: str, token: int) -> None:
         connection.execute(insert, [f"orders/{handle.resource}", job, token])
 
 
+def _is_connection_lost(error: psycopg.Error) -> bool:
+    if error.sqlstate is None:
+        return isinstance(error, psycopg.OperationalError)
+    return error.sqlstate.startswith(("08", "57P", "25P03"))  # a connection failure, a termination, the idle timeout
+
+
 @contextmanager
 def jobs(context: Context) -> Iterator[Callable[[], None]]:
+    def job() -> None:
+        try:
+            entities.job()
+        except psycopg.Error as error:  # errors in a block's own SQL remain the driver's
+            if not _is_connection_lost(error):
+                raise
+
     with context.options.connect() as client, context.postgres() as store:
-        yield Entities(context, client, store, _append).job
+        entities = Entities(context, client, store, _append)
+        yield job
