@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-
-from zkfence_receivers.testing import ServerNotFound
 
 if TYPE_CHECKING:
     from .tools.azurite import Azurite
@@ -16,13 +13,8 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="package")
 def azurite() -> Iterator[Azurite]:
-    """Start Azurite, or skip the test if it is not installed (it requires Node.js)."""
+    """Start Azurite. Only `make long` installs it, so mark the test ``long``."""
     from .tools.azurite import Azurite
 
-    server = Azurite()
-    try:
-        server.start()
-    except ServerNotFound as error:
-        pytest.skip(str(error))
-    with contextlib.closing(server):
+    with Azurite() as server:
         yield server

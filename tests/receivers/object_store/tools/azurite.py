@@ -7,7 +7,6 @@ import contextlib
 import hmac
 import http.client
 from email.utils import formatdate
-from pathlib import Path
 from typing import ClassVar
 
 from obstore.store import AzureStore
@@ -28,8 +27,7 @@ class Azurite(LocalServer):
         return azure_store(self.port)
 
     def _find(self) -> str:
-        advice = "`npm install --global azurite` brings it"
-        return find_binary("azurite-blob", None, [Path("node_modules/.bin")], advice)
+        return find_binary("azurite-blob", None, [], "run this test with `make long`, which installs it")
 
     def _prepare(self, binary: str) -> list[str]:
         port = str(self.port)
