@@ -79,16 +79,20 @@ def test_redis_restore_rejects_bad_backups_and_keeps_old_data(cleanup):
     site = RedisSite(cleanup, LocalRedis())
     site.run("head -c 10000 /dev/urandom | redis-cli -h old.example -x SET stock")
     site.run("redis-cli -h new.example SET recent yes")
+    site.run(back_up)
+    site.run(must_fail(back_up))  # the file exists
+    site.run(must_fail(copy))  # the server is running
+    backup = Path("dump.rdb").read_bytes()
     site.new.stop()
     before = contents(site.new.folder)
 
     for name, damage in DAMAGES.items():
-        site.run(back_up)
         damage(Path("dump.rdb"))
         site.run(must_fail(copy))
         assert contents(site.new.folder) == before, name
+        Path("dump.rdb").write_bytes(backup)
 
-    for command in (back_up, copy, copy, "mv /var/lib/redis/old.*/appendonly* /var/lib/redis"):
+    for command in (copy, copy, "mv /var/lib/redis/old.*/appendonly* /var/lib/redis"):
         site.run(command)
     site.new.restart()
     assert site.run("redis-cli -h new.example GET recent") == "yes"
@@ -177,6 +181,8 @@ def test_database_is_restored_from_dump_under_load(cleanup, open_bank, heading, 
         site.operator.run("head -n -20 shop.sql > truncated.sql")
         assert site.operator.run(must_fail(restore.replace("shop.sql", "truncated.sql"))) == ""
         assert NO_MARKS not in site.operator.run(restore)
+        for repeated in (back_up, restore):  # neither may overwrite its first result
+            site.operator.run(must_fail(repeated))
         if open_site is mysql_site:
             site.new.migrate()
         site.move_address()

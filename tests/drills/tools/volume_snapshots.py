@@ -16,7 +16,7 @@ from .reports import Reports
 SNAPSHOTS = 3
 
 (back_up,) = commands("backups.md", "Backing up files")
-restore, check = commands("backups.md", "Restoring files")
+(restore,) = commands("backups.md", "Restoring files")
 top = Path.cwd()
 volume = ext4(top)  # exits unless it was mounted, so no other file system can be frozen
 with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
@@ -35,6 +35,6 @@ with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
         snapshot.mkdir()
         srv.mkdir()
         mount("-o", "loop,ro", str(top / f"image-{number}"), str(snapshot))
-        Operator({"/srv": str(snapshot), "/backup": str(top)}).run(back_up)
-        Operator({"/srv": str(srv), "/backup": str(top)}).run(f"{restore}\n{check}")
+        Operator({"/srv": str(snapshot), "/backup": str(srv)}).run(back_up)
+        Operator({"/srv": str(srv), "/backup": str(srv)}).run(restore)
         reports.audit(f"{srv}/reports", newest[number])
