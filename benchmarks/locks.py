@@ -61,7 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         console.out("the documentation was not updated, because the run is incomplete")
     elif options.save:
         _page.update(measured, facts)
-        console.out(f"updated: {_page.PAGE}; check the summary in README.md")
+        console.out(f"updated: {_page.PAGE}; check its commit and machine, and the summary in README.md")
     return status
 
 

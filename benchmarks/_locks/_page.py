@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -17,9 +16,9 @@ _FIGURES: Final = re.compile(r"(?<=<!-- figures of the locks, by --save -->\n).*
 
 
 def update(measured: Sequence[Results], facts: Mapping[str, str], root: Path = ROOT) -> None:
-    """Write the results between the markers in the benchmark page."""
-    command = f'`make bench-locks ARGS="--save"`, {time.strftime("%Y-%m-%d")}.'
-    _replace(root / PAGE, f"{command}\n{report(measured, facts)}")
+    """Write the results between the markers in the benchmark page, whose introduction names the machine and commit."""
+    own = {name: value for name, value in facts.items() if name in ("Java", "kazoo", "Curator", "measured")}
+    _replace(root / PAGE, report(measured, own))
 
 
 def _replace(path: Path, figures: str) -> None:

@@ -20,10 +20,11 @@ def test_save_replaces_figures_and_preserves_other_text(tmp_path: Path) -> None:
         for (_, contender), series in results.series.items():
             series.cells.append(Cell({ZKFENCE: 25, KAZOO: 10}.get(contender, 5), [0.001, 0.002]))
 
-    _page.update(measured, {"processor": "an abacus"}, tmp_path)
+    _page.update(measured, {"processor": "an abacus", "kazoo": "9.9"}, tmp_path)
 
     page, old = ((root / _page.PAGE).read_text(encoding="utf-8") for root in (tmp_path, _page.ROOT))
-    assert "processor: an abacus." in page
+    assert "kazoo: 9.9." in page
+    assert "abacus" not in page
     for line in (
         "| 8 processes, new names | 25 (1.0 / 2.0) |",
         "| 8 processes, new names | 8.0 (1.0 / 2.0) |",
