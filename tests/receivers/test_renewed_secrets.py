@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import ssl
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -156,6 +157,15 @@ def test_whitespace_around_secret_is_kept_with_one_warning(password, monkeypatch
     [message] = caplog.messages
     assert "SHOP_KEY_FILE starts or ends with whitespace" in message
     assert "second" not in message
+
+
+@pytest.mark.slow
+def test_health_check_shows_warning_about_whitespace(password, closed_address):
+    password.write_text("first \n")
+    url = f"redis://{closed_address}?password_file={password}"
+    command = [Path(sys.executable).with_name("zkfence"), "check", "--zk", closed_address, url]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "password_file starts or ends with whitespace" in done.stderr
 
 
 def test_secret_of_maximum_size_is_read_whole_from_a_pipe(password, monkeypatch):
