@@ -2,6 +2,8 @@
 
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
+from unittest.mock import Mock
+
 import pymysql
 import pytest
 
@@ -49,14 +51,41 @@ def test_own_commit_is_reported_instead_of_retryable_error(bench, end):
 
 @pytest.mark.parametrize("has_successor", [False, True])
 def test_error_stays_retryable_without_proof_of_a_commit(bench, has_successor):
+    bench.sql("CREATE PROCEDURE nothing() DO 0")
     with pytest.raises(LockLost), bench.open().transaction("r", Grant(7)) as connection:
         add(connection, 1)
-        connection.cursor().execute("SET @batch = 1")  # some SET statements commit
+        connection.cursor().execute("CALL nothing()")
         bench.sql("KILL %s", connection.thread_id())
         if has_successor:
             bench.open().claim("r", Grant(8)).write(b"newer")
         raise LockLost("r", "the session expired")
     assert bench.numbers == []
+
+
+@pytest.mark.parametrize(
+    ("sql", "commits"),
+    [
+        ("SELECT 'Mozilla/5.0 (X11; Linux)'", False),
+        ("/* job */ -- step\n SELECT 1", False),
+        ("SET @batch = 1", False),
+        ("CREATE TEMPORARY TABLE scratch (n integer)", False),
+        ("/* job */ commit", True),
+        ("DO 1; COMMIT", True),
+        ("CREATE TABLE copied /* empty */ SELECT 1", True),
+        ("CALL save()", True),
+    ],
+)
+def test_only_statements_that_can_commit_delay_the_error_with_a_lookup(bench, sql, commits):
+    bench.sql("CREATE PROCEDURE save() COMMIT")
+    connect = Mock(wraps=lambda: bench.connect(client_flag=pymysql.constants.CLIENT.MULTI_STATEMENTS))
+    block = bench.open(lambda: connect()).transaction("r", Grant(7))
+    with pytest.raises(TransactionEnded if commits else LockLost), block as connection:
+        with connection.cursor() as cursor:
+            cursor.execute(sql)
+        connection.close()
+        connect.reset_mock()
+        raise LockLost("r", "the session expired")
+    assert connect.called == commits
 
 
 def test_delegate_is_told_not_to_commit(bench):
