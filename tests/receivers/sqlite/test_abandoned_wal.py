@@ -68,19 +68,24 @@ def test_database_file_is_complete_after_process_pool(path, end):
     assert sales_in_copy(path) == list(range(10))
 
 
-@pytest.mark.slow
-def test_database_file_is_complete_after_celery_prefork_worker(path, zkfence_redis):
-    from celery import Celery
+CELERY = """
+from celery import Celery, signals
 
-    tasks = f"import celery; app = celery.Celery(broker={zkfence_redis.url!r}); app.task(sell)"
-    path.with_name("shop.py").write_text(SHOP + tasks)
-    command = (
-        "-m celery -A shop worker --pool=prefork --concurrency=2 -Q sales --without-gossip --without-mingle -lINFO"
-    )
+app = Celery(broker="memory://")
+task = app.task(sell)
+
+@signals.worker_ready.connect
+def send_tasks(**_):
+    for number in range(10):
+        task.delay(number)
+"""
+
+
+@pytest.mark.slow
+def test_database_file_is_complete_after_celery_prefork_worker(path):
+    path.with_name("shop.py").write_text(SHOP + CELERY)
+    command = "-m celery -A shop worker --pool=prefork --concurrency=2 --prefetch-multiplier=5 -lINFO"
     with Program(command.split(), path.parent, {}, path.with_name("log")) as worker:
-        with Celery(broker=zkfence_redis.url) as broker:
-            for number in range(10):
-                broker.send_task("shop.sell", [number], queue="sales")
         worker.wait_for("succeeded", 10)
         assert worker.stop() == 0
     assert sales_in_copy(path) == list(range(10))
