@@ -34,6 +34,8 @@ MIB: Final = 2**20
 # Seconds to pause before a large copy. A hypervisor may reclaim free memory, which is then several times slower as page
 # cache. Without the pause, throughput depends on how recently the previous copy was deleted.
 _SETTLE_SECONDS: Final = 10
+# SeaweedFS adds no volumes for about 15 seconds after its leader election, so a large upload stalls or fails.
+_S3_STARTUP_SECONDS: Final = 16
 
 
 @dataclass(frozen=True)
@@ -110,6 +112,7 @@ def _stream_row(kind: str, mebibytes: int, rounds: int) -> str:
             for write in (_fenced, _plain)[:: -1 if number % 2 else 1]:
                 time.sleep(_SETTLE_SECONDS if kind == "files" and mebibytes >= 1024 else 0)
                 with _empty(kind) as location, multiprocessing.get_context("spawn").Pool(1) as process:
+                    time.sleep(_S3_STARTUP_SECONDS if kind == "s3" and mebibytes >= 64 else 0)
                     took, peak = process.apply(_with_peak, (write, location, Path(source.name)))
                 seconds[write].append(took)
                 peaks[write] = max(peaks[write], peak)
