@@ -22,6 +22,7 @@ RELEASES: Final = {  # oldest first
     "0.4.0": "a64c62f5",
     "0.5.0": "8906fcde",
     "0.5.1": "b05feeb6",
+    "0.5.2": "b469d21c",
 }
 
 
