@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 
 import pytest
@@ -16,21 +17,33 @@ from zkfence_receivers.testing import LocalPostgres, LocalRedis
 from .tools.bad_backups import DAMAGES, contents, must_fail
 from .tools.bank import UNAVAILABLE
 from .tools.ledgers import RedisLedger
-from .tools.procedures import Operator, commands
+from .tools.procedures import Operator, commands, inline_code
 from .tools.sites import MySQLSite, PostgresSite
 
 NO_MARKS = "restored without them"
 REWRITTEN = {"aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", "aof_last_bgrewrite_status:ok"}
+PASSWORD = "drill-password"
+
+
+@pytest.fixture(params=["open", "password"])
+def auth(request, monkeypatch):
+    """The servers' authentication settings. The operator exports only the variables that the page names."""
+    if request.param == "open":
+        return {}
+    for variable in inline_code("backups.md", "Redis and Valkey", r"\w+_(?:AUTH|PASSWORD)"):
+        monkeypatch.setenv(variable, PASSWORD)
+    return {"requirepass": PASSWORD}
 
 
 class RedisSite:
-    def __init__(self, cleanup, new):
-        self.old = old = cleanup.enter_context(LocalRedis(config={"repl-diskless-sync-delay": 0}))
+    def __init__(self, cleanup, new, **auth):
+        self.old = old = cleanup.enter_context(LocalRedis(config={"repl-diskless-sync-delay": 0, **auth}))
         self.new = cleanup.enter_context(new)
         self._address = cleanup.enter_context(Proxy(f"{old.host}:{old.port}", PlainLink))
-        self.db = RedisLedger(f"redis://{old.host}:{self._address.port}", old.client)
+        login = f":{PASSWORD}@" if auth else ""
+        self.db = RedisLedger(f"redis://{login}{old.host}:{self._address.port}", old.client)
         self.db.create()
-        addresses = {"/backup": ".", "/var/lib/redis": str(new.folder), "redis://new.example": new.url}
+        addresses = {"/backup": str(Path.cwd()), "/var/lib/redis": str(new.folder), "redis://new.example": new.url}
         if executable := os.environ.get("ZKFENCE_REDIS_SERVER"):
             addresses["redis-check-rdb"] = str(Path(executable).with_name("redis-check-rdb"))
         for name, server in (("old", old), ("new", new)):
@@ -46,10 +59,10 @@ class RedisSite:
         return lambda: fields <= set(self.run(command).split())
 
 
-def test_redis_is_restored_from_backup_under_load(cleanup, open_bank):
+def test_redis_is_restored_from_backup_under_load(cleanup, open_bank, auth):
     (back_up,) = commands("backups.md", "Backing up Redis")
     copy, turn_on, info, finish = commands("backups.md", "Restoring Redis")
-    site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no"}))
+    site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no", **auth}), **auth)
     bank = open_bank(site.db)
     bank.start()
 
@@ -98,16 +111,39 @@ def test_redis_restore_rejects_bad_backups_and_keeps_old_data(cleanup):
     assert site.run("redis-cli -h new.example GET recent") == "yes"
 
 
+def test_redis_is_restored_from_inaccessible_working_directory(cleanup):
+    """``sudo -u redis`` keeps the operator's working directory, which is often a private home directory."""
+    (back_up,) = commands("backups.md", "Backing up Redis")
+    copy, *_ = commands("backups.md", "Restoring Redis")
+    site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no"}))
+    site.run("redis-cli -h old.example SET stock 7")
+    site.run(back_up)
+    site.run("redis-cli -h new.example SAVE")
+    site.new.stop()
+    home = Path("home").absolute()
+    home.mkdir()
+    cleanup.callback(home.chmod, 0o700)
+    # Without its capabilities, root is subject to the directory's permissions too.
+    unprivileged = "setpriv --bounding-set=-all --inh-caps=-all" if os.geteuid() == 0 else ""
+
+    site.run(f"cd home && chmod 0 . && {unprivileged} sh -c {shlex.quote(copy)}")
+
+    site.new.restart()
+    assert site.run("redis-cli -h new.example GET stock") == "7"
+
+
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
 @pytest.mark.parametrize("target", ["ZKFENCE_REDIS_SERVER", "ZKFENCE_VALKEY_SERVER"], ids=["redis", "valkey"])
-def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, target):
+def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, target, auth):
     """`make test-current` selects the new server, and the old one is the system's, which makes this an upgrade."""
     follow, info, fail_over, roles, check = commands("backups.md", "Moving or upgrading Redis")
     executable = os.environ.get(target)
     if executable is None and "VALKEY" in target:
         pytest.skip("only `make test-current` has Valkey")
     monkeypatch.delenv("ZKFENCE_REDIS_SERVER", raising=False)
-    site = RedisSite(cleanup, LocalRedis(executable=executable))
+    if auth:
+        auth |= dict.fromkeys(inline_code("backups.md", "Moving or upgrading Redis", "masterauth"), PASSWORD)
+    site = RedisSite(cleanup, LocalRedis(executable=executable, config=auth), **auth)
     bank = open_bank(site.db)
     bank.start()
 
@@ -127,9 +163,12 @@ def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, t
     bank.audit()
 
 
-def test_redis_keys_are_copied_with_their_floors(cleanup, open_bank):
+def test_redis_keys_are_copied_with_their_floors(cleanup, open_bank, auth):
     copy, check = commands("backups.md", "Copying Redis keys")
-    site = RedisSite(cleanup, LocalRedis())
+    if auth:
+        option = " ".join(inline_code("backups.md", "Copying Redis keys", "AUTH PASSWORD"))
+        copy = copy.replace("KEYS", f"{option} KEYS").replace("PASSWORD", PASSWORD)
+    site = RedisSite(cleanup, LocalRedis(config=auth), **auth)
     bank = open_bank(site.db)
     bank.start()
 

@@ -14,7 +14,7 @@ import redis
 from tests.tools.mysql_replica import ReplicatedMySQL
 from tests.tools.postgres_standby import PostgresStandby, restart_as_standby
 from zkfence_receivers import UnsafeStore
-from zkfence_receivers.testing import LocalPostgres, LocalRedisSentinel
+from zkfence_receivers.testing import LocalPostgres, LocalRedis, LocalRedisSentinel
 from zkfence_receivers.testing._postgres import find_postgres
 
 from .tools.bank import UNAVAILABLE
@@ -87,6 +87,16 @@ def test_transfers_follow_mysql_switchover(cleanup, open_bank):
         bank.wait_for_recovery()
 
     bank.audit()
+
+
+def test_pause_for_sentinel_switchover_fails_without_password(cleanup):
+    """A script that continued after a rejected pause would lose writes in the failover."""
+    pause, *_ = commands("maintenance.md", "Switching over Redis Sentinel")
+    old = cleanup.enter_context(LocalRedis(config={"requirepass": "drill-password"}))
+    run = Operator({"-h old.example": f"-h {old.host} -p {old.port}"}).run
+
+    assert "NOAUTH" in run(pause, status=1)
+    assert run(f"REDISCLI_AUTH=drill-password {pause}") == "OK"
 
 
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")

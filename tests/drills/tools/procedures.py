@@ -20,14 +20,24 @@ from .bank import Bank
 _COMMAND = re.compile(r"^\S.*<<'END'\n(?:.*\n)*?END$|^\S.*(?:\n +.*)*", re.MULTILINE)
 
 
-def code(page: str, heading: str, language: str) -> str:
-    """Return the code blocks of a section, including its subsections, in order."""
-    path = ROOT / "docs" / page
-    text = path.read_text(encoding="utf-8")
+def _section(page: str, heading: str) -> re.Match[str]:
+    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
     section = re.search(rf"^(#+) {re.escape(heading)}\n.*?(?=^(?!\1#)##+ |\Z)", text, re.DOTALL | re.MULTILINE)
     assert section, f"{page} has no section {heading!r}"
-    first, last = (text.count("\n", 0, position) for position in section.span())
-    return "".join(block.code for block in blocks(path) if first < block.line <= last and block.language == language)
+    return section
+
+
+def code(page: str, heading: str, language: str) -> str:
+    """Return the code blocks of a section, including its subsections, in order."""
+    section = _section(page, heading)
+    first, last = (section.string.count("\n", 0, position) for position in section.span())
+    found = blocks(ROOT / "docs" / page)
+    return "".join(block.code for block in found if first < block.line <= last and block.language == language)
+
+
+def inline_code(page: str, heading: str, pattern: str) -> list[str]:
+    """Return the code spans of a section that match ``pattern``, for steps that the page gives in its prose."""
+    return re.findall(f"`({pattern})`", _section(page, heading)[0])
 
 
 def commands(page: str, heading: str) -> list[str]:
