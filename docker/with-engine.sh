@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs a command with a Docker engine available. If none is running, installs Debian's packages and starts one for the
+# Runs a command with a Docker engine available. If none is running, installs what is missing and starts one for the
 # duration of the command, which requires root. If that fails, prints a warning and runs the command anyway.
 #
 #     docker/with-engine.sh make test-all
@@ -17,11 +17,11 @@ have() {
     command -v "$1" >/dev/null
 }
 
-install_engine() {
-    export DEBIAN_FRONTEND=noninteractive
-    apt-get update
-    apt-get -o DPkg::Lock::Timeout=300 install --yes --no-install-recommends docker.io debootstrap iptables &&
-        { have docker || apt-get install --yes --no-install-recommends docker-cli; } # a separate package in Debian 13
+# require PROGRAM PACKAGE
+require() {
+    ! have "$1" || return 0
+    info "installing $2"
+    sh "$(dirname "$0")/../scripts/install-debian-packages.sh" "$2" >>"$log" 2>&1
 }
 
 start_engine() {
@@ -29,10 +29,10 @@ start_engine() {
         info 'no Docker engine is running, and only root can start one'
         return 1
     fi
-    if ! { have docker && have dockerd && have debootstrap && have iptables; }; then
-        info 'installing docker.io, debootstrap and iptables'
-        install_engine >>"$log" 2>&1 || return
-    fi
+    require dockerd docker.io || return
+    require docker docker-cli || return # a separate package in Debian 13
+    require debootstrap debootstrap || return
+    require iptables iptables || return
     if ! pidof dockerd >/dev/null; then # the installation may have started the service
         # Remove stale pid files of a killed engine. They block startup if the pids have been reused.
         rm -f /var/run/docker.pid /var/run/docker/containerd/containerd.pid

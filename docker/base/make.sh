@@ -11,7 +11,7 @@ info() {
 make() {
     info "$2 cannot be pulled; building it from Debian's packages"
     if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null; then
-        info 'this requires root and debootstrap: run `apt-get install debootstrap`, then retry as root'
+        info 'this requires root and debootstrap: run `apt-get install --no-remove debootstrap`, then retry as root'
         exit 1
     fi
     mkdir -p "$root/etc/dpkg/dpkg.cfg.d" "$root/etc/apt/apt.conf.d"

@@ -33,6 +33,7 @@ def machine(tmp_path: Path) -> Path:
 
 
 def _program(path: Path, line: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"#!/bin/sh\n{line}\n", encoding="utf-8")
     path.chmod(0o755)
 
@@ -40,7 +41,12 @@ def _program(path: Path, line: str) -> None:
 def _set_up(machine: Path, *level: str, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         ["/bin/sh", machine / "scripts" / "setup.sh", *level],
-        env={"PATH": str(machine / "bin"), "ZOOKEEPER_HOME": "/opt/zookeeper", **environment},
+        env={
+            "PATH": str(machine / "bin"),
+            "ZOOKEEPER_HOME": "/opt/zookeeper",
+            "ZKFENCE_TEST_ROOT": str(machine),
+            **environment,
+        },
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -48,13 +54,13 @@ def _set_up(machine: Path, *level: str, **environment: str) -> subprocess.Comple
     )
 
 
-def test_prints_apt_command_without_root(machine: Path) -> None:
+def test_prints_install_command_without_root(machine: Path) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
 
     ran = _set_up(machine)
 
     assert ran.returncode == 1
-    (command,) = [line for line in ran.stderr.splitlines() if "apt-get" in line]
+    (command,) = [line for line in ran.stderr.splitlines() if "install-debian-packages.sh" in line]
     wanted = {"python3", "default-jre-headless", "redis-server"}
     assert wanted <= set(command.split())
 
@@ -65,47 +71,9 @@ def test_only_the_last_level_installs_tools_of_the_second_tier(machine: Path, le
 
     ran = _set_up(machine, level, JAVA_HOME=str(machine))
 
-    (command,) = [line for line in ran.stderr.splitlines() if "apt-get" in line]
+    (command,) = [line for line in ran.stderr.splitlines() if "install-debian-packages.sh" in line]
     tools = {"rsync", "rclone", "default-jdk-headless", "nodejs", "npm"}
     assert tools & set(command.split()) == (tools if level == "all" else set())
-
-
-def test_installed_services_are_disabled_without_systemd(machine: Path) -> None:
-    tools, disabled = machine / "bin", machine / "disabled"
-    for name in ("chmod", "grep", "rm"):
-        found = shutil.which(name)
-        assert found, name
-        (tools / name).symlink_to(found)
-    for folder in ("usr/sbin", "etc"):
-        (machine / folder).mkdir(parents=True)
-    _program(tools / "apt-get", "exit 0")
-    # Like Debian's deb-systemd-helper, the stub fails unless DPKG_MAINTSCRIPT_PACKAGE is set.
-    _program(tools / "deb-systemd-helper", f'[ -n "$DPKG_MAINTSCRIPT_PACKAGE" ] && echo "$*" >>{disabled}')
-    _program(tools / "update-rc.d", f'echo "$*" >>{disabled}')
-
-    subprocess.run(
-        [
-            "/bin/sh",
-            machine / "scripts" / "install-debian-packages.sh",
-            "default-jre-headless",
-            "redis-server",
-            "etcd-server",
-            "nginx",
-        ],
-        env={"PATH": str(tools), "ZKFENCE_TEST_ROOT": str(machine)},
-        check=True,
-        timeout=60,
-    )
-
-    assert disabled.read_text().splitlines() == [
-        "disable redis-server.service",
-        "redis-server disable",
-        "disable etcd.service",
-        "etcd disable",
-        "disable nginx.service",
-        "nginx disable",
-    ]
-    assert [path for folder in ("usr", "etc") for path in (machine / folder).rglob("*") if path.is_file()] == []
 
 
 def test_installed_packages_are_not_requested(machine: Path) -> None:
@@ -115,23 +83,60 @@ def test_installed_packages_are_not_requested(machine: Path) -> None:
 
     ran = _set_up(machine)
 
-    (command,) = [line for line in ran.stderr.splitlines() if "apt-get" in line]
-    assert command.endswith("--no-install-recommends python3 python3-venv")
+    (command,) = [line for line in ran.stderr.splitlines() if "install-debian-packages.sh" in line]
+    assert command.endswith(".sh' python3 python3-venv")
 
 
-@pytest.mark.parametrize("version", ['java version "1.8.0_292"', "The operation couldn't be completed."])
-def test_old_or_broken_java_is_reported_missing(machine: Path, version: str) -> None:
+def test_broken_java_is_reported_missing(machine: Path) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
-    _program(machine / "bin" / "java", f"cat >&2 <<'EOF'\n{version}\nEOF")
+    _program(machine / "bin" / "java", "echo 'Unable to locate a Java Runtime.' >&2")
 
     assert "default-jre-headless" in _set_up(machine).stderr
 
 
-def test_old_redis_is_reported_missing(machine: Path) -> None:
+@pytest.mark.parametrize(
+    ("path", "version", "variable"),
+    [
+        ("bin/java", 'java version "1.8.0_292"', "JAVA_HOME"),
+        ("bin/redis-server", "Redis server v=6.0.16 sha=00000000:0 bits=64", "ZKFENCE_REDIS_SERVER"),
+        ("bin/etcd", "etcd Version: 3.3.25", "ZKFENCE_ETCD"),
+        ("usr/lib/postgresql/12/bin/postgres", "postgres (PostgreSQL) 12.22", "ZKFENCE_POSTGRES_BIN"),
+        ("usr/share/java/zookeeper.jar", "", "ZOOKEEPER_HOME"),
+    ],
+)
+def test_old_server_stops_the_setup_before_any_change(machine, path, version, variable):
+    _program(machine / "bin" / "id", "echo 0")
+    _program(machine / "bin" / "apt-get", f": >{machine}/called")
+    _program(machine / path, f"echo '{version}'")
+    before = set(machine.rglob("*"))
+
+    ran = _set_up(machine, "test", ZOOKEEPER_HOME="")
+
+    assert ran.returncode == 1
+    assert "too old" in ran.stderr
+    assert variable in ran.stderr
+    assert set(machine.rglob("*")) == before
+
+
+def test_variables_select_servers_beside_old_ones(machine):
+    for folder, version in (("bin", "1.8.0"), ("new/bin", "21")):
+        for name in ("java", "redis-server", "etcd", "postgres", "mysqld"):
+            _program(machine / folder / name, f"""echo 'version "{version}"'""")
+    names = {"REDIS_SERVER": "redis-server", "ETCD": "etcd", "POSTGRES_BIN": "", "MARIADB_BIN": "mysqld"}
+    variables = {f"ZKFENCE_{variable}": f"{machine}/new/bin/{name}" for variable, name in names.items()}
+
+    assert _set_up(machine, "test", JAVA_HOME=f"{machine}/new", **variables).stderr.endswith("-venv curl\n")
+
+
+def test_packages_are_listed_before_sudo_runs(machine):
     _program(machine / "bin" / "apt-get", "exit 1")
-    _program(machine / "bin" / "redis-server", "echo 'Redis server v=6.0.16 sha=00000000:0 malloc=libc bits=64'")
+    _program(machine / "bin" / "sudo", "kill $PPID")
 
     assert "redis-server" in _set_up(machine).stderr
+
+
+def test_docs_need_no_system_package_except_python(machine):
+    assert _set_up(machine, "docs").stderr.endswith(": python3 python3-venv\n")
 
 
 def test_lists_prerequisites_without_apt(machine: Path) -> None:

@@ -44,7 +44,7 @@ def test_error_lists_searched_locations_and_install_hint(
     assert "no Java" in message
     assert "no ZooKeeper: ZKFENCE_ZOOKEEPER_CLASSPATH and ZOOKEEPER_HOME are not set" in message
     assert f"{without_zookeeper}/zookeeper.jar" in message
-    assert "apt install libzookeeper-java default-jre-headless" in message
+    assert "apt install --no-remove libzookeeper-java default-jre-headless" in message
 
 
 def test_error_names_only_missing_component(without_zookeeper: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,7 +40,11 @@ def test_redis(zkfence_redis): pass
 def test_postgres(zkfence_postgres): pass
 def test_zookeeper(zkfence_zk): pass
 """
-ADVICE = ("apt install redis-server", "apt install postgresql", "apt install libzookeeper-java")
+ADVICE = (
+    "apt install --no-remove redis-server",
+    "apt install --no-remove postgresql",
+    "apt install --no-remove libzookeeper-java",
+)
 
 
 def run_pytest(directory: Path, tests: str, **environment: str) -> subprocess.CompletedProcess[str]:

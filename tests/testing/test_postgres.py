@@ -152,12 +152,12 @@ def test_any_interpreter_exit_cleans_up(ending: str) -> None:
 
 
 def test_missing_server_error_has_install_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(ServerNotFound, match="apt install postgresql"):
+    with pytest.raises(ServerNotFound, match="apt install --no-remove postgresql"):
         LocalPostgres(folder_of_binaries=tmp_path).start()
     monkeypatch.setenv("ZKFENCE_POSTGRES_BIN", str(tmp_path))
     with pytest.raises(ServerNotFound, match="ZKFENCE_POSTGRES_BIN"):
         LocalPostgres().start()
-    with pytest.raises(ServerNotFound, match="apt install pgbouncer"):
+    with pytest.raises(ServerNotFound, match="apt install --no-remove pgbouncer"):
         LocalPgBouncer(LocalPostgres(), executable=tmp_path / "pgbouncer").start()
 
 

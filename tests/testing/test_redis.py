@@ -171,7 +171,7 @@ def test_invalid_config_error_includes_server_message() -> None:
 def test_missing_server_error_has_install_hint(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("ZKFENCE_REDIS_SERVER", raising=False)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(ServerNotFound, match="apt install redis-server"):
+    with pytest.raises(ServerNotFound, match="apt install --no-remove redis-server"):
         LocalRedis().start()
 
 
