@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -389,3 +390,29 @@ def test_changes_are_visible_across_receivers(root: Path, store: FileReceiver, k
             with pytest.raises(StaleToken):
                 job.write("a", b"x")
             job = store.claim_folder("job", stamp(8 + number, 5))
+
+
+def test_batch_does_not_copy_its_content_once_per_file(store):
+    """Counts the allocated bytes, which unlike the time do not depend on the machine."""
+    folder, pages = store.claim_folder("site", stamp(7)), {f"page-{n}": bytes([n]) * 100_000 for n in range(60)}
+    allocated = before = 0
+
+    def count(*_):
+        nonlocal allocated, before
+        current, peak = tracemalloc.get_traced_memory()
+        allocated, before = allocated + peak - before, current
+        tracemalloc.reset_peak()
+        return count
+
+    tracer = sys.gettrace()
+    tracemalloc.start()
+    sys.settrace(count)
+    try:
+        with folder.batch() as files:
+            for name, content in pages.items():
+                files.write(name, content)
+    finally:
+        sys.settrace(tracer)
+        tracemalloc.stop()
+    assert {name: folder.read(name) for name in folder.names()} == pages
+    assert allocated < 20 * sum(map(len, pages.values()))
