@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import shutil
@@ -11,6 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -119,6 +121,30 @@ def test_lock_timeout_includes_time_queued_behind_threads(tmp_path: Path) -> Non
         assert len(outcomes) == 4
         assert all(seconds < 3.5 for seconds in outcomes)  # the 2-second timeouts must not add up to 4
         assert store.claim("report", Stamp(7, op=1)).read() is None
+
+
+def test_writer_that_had_to_wait_holds_the_lock_exclusively(tmp_path, monkeypatch):
+    flock, shared = fcntl.flock, []
+    with FileReceiver(tmp_path) as store:
+        report = store.claim("report", Stamp(7, op=1))
+        with (tmp_path / ".zkfence/report.lock").open() as other:
+            flock(other, fcntl.LOCK_EX)
+
+            def contend(fd, mode):
+                """Let the writer's first attempt fail, and try to share the lock once the writer has it."""
+                try:
+                    flock(fd, mode)
+                finally:
+                    flock(other, fcntl.LOCK_UN)
+                if mode != fcntl.LOCK_UN:
+                    shared.append(False)
+                    with suppress(BlockingIOError):
+                        flock(other, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                        shared[-1] = True
+
+            monkeypatch.setattr(fcntl, "flock", contend)
+            report.write(b"data")
+    assert shared == [False]
 
 
 def test_zero_lock_timeout_fails_immediately(tmp_path: Path) -> None:

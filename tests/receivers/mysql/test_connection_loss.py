@@ -73,6 +73,8 @@ def test_error_stays_retryable_without_proof_of_a_commit(bench, has_successor):
         ("DO 1; COMMIT", True),
         ("CREATE TABLE copied /* empty */ SELECT 1", True),
         ("CALL save()", True),
+        ("COMMIT | SET @batch = 1", True),
+        ("SET autocommit = 0 | SET autocommit = 1", True),
     ],
 )
 def test_only_statements_that_can_commit_delay_the_error_with_a_lookup(bench, sql, commits):
@@ -81,7 +83,8 @@ def test_only_statements_that_can_commit_delay_the_error_with_a_lookup(bench, sq
     block = bench.open(lambda: connect()).transaction("r", Grant(7))
     with pytest.raises(TransactionEnded if commits else LockLost), block as connection:
         with connection.cursor() as cursor:
-            cursor.execute(sql)
+            for query in sql.split(" | "):
+                cursor.execute(query)
         connection.close()
         connect.reset_mock()
         raise LockLost("r", "the session expired")
