@@ -166,7 +166,7 @@ class PostgresReceiver(Receiver):
     def _transaction(
         self, job: Job, session: object, isolation: IsolationLevel
     ) -> contextlib.AbstractAsyncContextManager[Any]:
-        check_isolation_level(isolation, "READ COMMITTED", session)
+        isolation = check_isolation_level(isolation, "READ COMMITTED", session)
         fence = partial(job.async_run, self._block, isolation)
         return fence() if session is None else async_orm_block(session, job, fence)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterator
+from enum import Enum
 from itertools import count
 from types import SimpleNamespace
 
@@ -134,8 +135,9 @@ def test_mark_under_unencoded_key_must_be_moved_before_claim(cluster, client, pr
         async with redis.asyncio.RedisCluster(host="127.0.0.1", port=cluster.nodes[0].port) as other:
             await aio.RedisReceiver(other, prefix=prefix).claim("user:42", stamp(6))
 
-    with pytest.raises(StoreFailed, match="Move that key"):
-        store.claim("user:42", stamp(6))
+    for name in ("user:42", Enum("Resource", {"USER": "user:42"}, type=str).USER):
+        with pytest.raises(StoreFailed, match="Move that key"):
+            store.claim(name, stamp(6))
     with pytest.raises(StoreFailed, match="Move that key"):
         asyncio.run(claim())
     client.restore(new + "mark", 0, client.dump(old + "mark"))
