@@ -10,26 +10,7 @@ from .conftest import ROOT
 
 pytestmark = pytest.mark.skipif(not shutil.which("apt-get"), reason="needs apt")
 
-TOOLS = [
-    "apt-get",
-    "awk",
-    "cat",
-    "chmod",
-    "diff",
-    "dirname",
-    "dpkg",
-    "dpkg-deb",
-    "dpkg-split",
-    "grep",
-    "mkdir",
-    "paste",
-    "rm",
-    "sed",
-    "seq",
-    "sh",
-    "tar",
-    "tr",
-]
+TOOLS = "apt-get awk cat chmod diff dirname dpkg dpkg-deb dpkg-split grep mkdir paste rm sed seq sh stat tar tr"
 WANTS = "etc/systemd/system/multi-user.target.wants"
 
 
@@ -55,7 +36,7 @@ class Machine:
             'APT::Sandbox::User "root"; DPkg::Inhibit-Shutdown "false";\n'
             + "".join(f'DPkg::Options:: "{each}";\n' for each in self.dpkg_options)
         )
-        for name in TOOLS:
+        for name in TOOLS.split():
             (root / "tools" / name).symlink_to(shutil.which(name))
         unit = f"{root}/{WANTS}/$2.service"
         self.stub("systemctl", f"case $1 in enable) : >{unit} ;; disable) rm {unit} ;; *) [ -e {unit} ] ;; esac")
@@ -138,11 +119,20 @@ def test_other_conflict_stops_before_any_change(machine):
     assert set(machine.installed) == {"heimdal-clients"}
 
 
-def test_mariadb_server_is_not_installed_over_existing_databases(machine):
-    program(machine.root / "var/lib/mysql/ibdata1", "")
-    machine.package("mariadb-server")
+@pytest.mark.parametrize(
+    ("package", "file", "advice"),
+    [
+        ("mariadb-server", "var/lib/mysql/ibdata1", "/var/lib/mysql"),
+        ("etcd-server", "var/lib/etcd/member", "ZKFENCE_ETCD"),
+        ("redis-server", "etc/redis/redis.conf", "ZKFENCE_REDIS_SERVER"),
+    ],
+)
+def test_package_is_not_installed_over_the_files_of_another_server(machine, package, file, advice):
+    program(machine.root / file, "")
+    machine.package(package)
 
-    assert "/var/lib/mysql" in machine.install("mariadb-server", check=False).stderr
+    assert advice in machine.install(package, check=False).stderr
+    assert machine.installed == {}
 
 
 @pytest.mark.parametrize("has_systemd", [True, False])
@@ -154,6 +144,8 @@ def test_only_added_services_are_disabled(machine, has_systemd, succeeds):
     machine.package("redis-server", version=2)
     machine.package("etcd-server")
     machine.package("nginx", postinst=f": >{wants}/nginx.service; {'true' if succeeds else 'false'}")
+    program(leftover := machine.root / "etc/rc2.d/S01nginx", "")
+    leftover.chmod(0o644)  # as after `apt remove nginx`
     if not has_systemd:
         (machine.root / "tools/systemctl").unlink()
         # Like Debian's deb-systemd-helper, the stub fails unless DPKG_MAINTSCRIPT_PACKAGE is set.
@@ -179,6 +171,17 @@ def test_default_java_is_kept(machine):
     assert "java-17" in machine.installed
     assert machine.run("java").stdout == "usr/lib/java-8\n"
     assert "Status: auto" in machine.run("update-alternatives", "--query", "editor").stdout
+
+
+def test_placeholder_for_my_cnf_is_not_kept(machine):
+    link = machine.root / "my.cnf"
+    for priority, name in enumerate(["my.cnf.fallback", "mariadb.cnf"]):
+        register = f"update-alternatives --install {link} my.cnf {machine.root / name} {priority}"
+        machine.package(name, programs=[name], postinst=register, installed=priority == 0)
+
+    machine.install("mariadb.cnf")
+
+    assert link.resolve().name == "mariadb.cnf"
 
 
 def test_stopped_docker_ce_is_not_replaced(machine):
