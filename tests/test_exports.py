@@ -11,6 +11,7 @@ import sys
 import typing
 from importlib.metadata import version
 from types import FunctionType
+from unittest.mock import Mock
 
 import pytest
 
@@ -112,6 +113,35 @@ def test_missing_extra_error_names_the_extra() -> None:
         "zkfence_receivers.conformance": ["testing"],
         "zkfence_receivers.gateway": ["gateway"],
     }
+
+
+DRIVERS = ["_sqlite3", "boto3", "botocore", "obstore", "psycopg", "psycopg_pool", "pymysql", "redis", "starlette"]
+WITHOUT_DRIVERS = f"""
+import sys
+sys.modules.update(dict.fromkeys(sys.argv[1:]))
+import zkfence_receivers.aio
+listed = [(package, dir(package)) for package in (zkfence_receivers, zkfence_receivers.aio)]
+assert not any(map(sys.modules.get, {DRIVERS}))
+for package, names in listed:
+    for name in package.__all__:
+        try:
+            getattr(package, name)
+        except ImportError:
+            assert name not in names, name
+        else:
+            assert name in names, name
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("missing", [*DRIVERS, "urllib3 botocore", "uvicorn"])
+def test_dir_lists_exactly_the_importable_names_without_importing_drivers(missing):
+    subprocess.run([sys.executable, "-c", WITHOUT_DRIVERS, *missing.split()], check=True)
+
+
+def test_dir_accepts_a_mocked_driver(monkeypatch):
+    monkeypatch.setitem(sys.modules, "redis", Mock())
+    assert "RedisReceiver" in dir(sys.modules["zkfence_receivers"])
 
 
 @pytest.mark.parametrize(

@@ -125,3 +125,18 @@ def test_metadata_lists_extras_and_entry_points(bare: Environment) -> None:
         "all cli gateway http metrics mysql objects postgres redis s3 sasl testing",
         "console_scripts:zkfence pytest11:zkfence",
     ]
+
+
+@pytest.mark.parametrize("package", ["zkfence", "zkfence.testing", "zkfence_receivers", "zkfence_receivers.aio"])
+def test_help_completion_and_autospec_work_without_extras(bare, package, tmp_path):
+    (tmp_path / "redis").mkdir()  # a project's directory, not the driver
+    program = f"""
+import rlcompleter, unittest.mock, {package} as package
+unittest.mock.create_autospec(package)
+assert rlcompleter.Completer().complete("package.", 0)
+help(package)
+"""
+    ran = Environment(bare.folder, tmp_path).run("python", "-c", program)
+
+    assert ran.returncode == 0, ran.stderr
+    assert "CLASSES" in ran.stdout

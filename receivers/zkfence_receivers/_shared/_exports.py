@@ -5,8 +5,21 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Mapping
 from importlib import import_module
+from importlib.util import find_spec
 from types import FunctionType
-from typing import ForwardRef
+from typing import Final, ForwardRef
+
+# Each optional module, and the prefix of the public names that cannot be imported without it.
+_DRIVERS: Final = {
+    "_sqlite3": "Sqlite",
+    "botocore": "S3",
+    "psycopg": "Postgres",
+    "psycopg_pool": "Postgres",
+    "pymysql": "MySQL",
+    "redis": "Redis",
+    "starlette": "gateway",
+    "urllib3": "Http",
+}
 
 
 def publish(package: str, names: Iterable[str]) -> None:
@@ -38,6 +51,19 @@ def import_lazily(package: str, modules: Mapping[str, str], name: str) -> object
     setattr(sys.modules[package], name, value)
     publish(package, [name])
     return value
+
+
+def available(names: Iterable[str]) -> list[str]:
+    """Omit the names whose driver is missing, because `help` and tab completion access every name in `dir`."""
+    missing = tuple(prefix for driver, prefix in _DRIVERS.items() if not _is_installed(driver))
+    return [name for name in names if not name.startswith(missing)]
+
+
+def _is_installed(module: str) -> bool:
+    try:  # a plain directory, such as a project's redis/, is found too, but has no origin
+        return (spec := find_spec(module)) is not None and spec.origin is not None
+    except (ImportError, ValueError):  # an import hook blocks the module, or a mock replaces it
+        return module in sys.modules
 
 
 def _root(module: str) -> str:

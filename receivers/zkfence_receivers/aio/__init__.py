@@ -39,7 +39,7 @@ _exports.publish(__name__, __all__)
 
 
 def __dir__() -> list[str]:
-    return __all__
+    return _exports.available(__all__)
 
 
 def __getattr__(name: str) -> object:
