@@ -84,6 +84,9 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
 def failover_risk(info: Info, awaited: int = 0) -> str | None:
     """Return a warning if the server has more replicas than the ``awaited`` number that must confirm each write."""
     connected = int(info.get("connected_slaves", "0"))
+    # A backup (redis-cli --rdb) is listed with port 0. So is a replica without a TCP port, but that one goes online.
+    clients = [info.get(f"slave{number}", "") for number in range(connected)]
+    connected -= sum(",port=0," in client and "state=online" not in client for client in clients)
     if connected <= awaited:
         return None
     return (

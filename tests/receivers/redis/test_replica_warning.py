@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import subprocess
 
 import pytest
 import redis.asyncio
@@ -59,3 +60,54 @@ def test_both_check_commands_warn(server):
     with MemoryZooKeeper() as zookeeper:
         output = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, server.url]).output
     assert any("replicas=1" in line and "warning" in line.lower() for line in output.splitlines()), output
+
+
+@pytest.fixture
+def master():
+    """A server during a backup. It postpones the snapshot, so every sync stays unfinished."""
+    with (
+        LocalRedis(config={"repl-diskless-sync": "yes", "repl-diskless-sync-delay": 600}) as master,
+        master.client() as client,
+        subprocess.Popen(["redis-cli", "-p", str(master.port), "--rdb", "-"], stdout=subprocess.DEVNULL) as backup,
+    ):
+        try:
+            eventually(lambda: "slave0" in client.info(), "the backup has started")
+            yield master
+        finally:
+            backup.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error")
+def test_backup_does_not_count_as_a_replica(master):
+    with master.client() as client:
+        RedisReceiver(client).claim("r", stamp(7)).write(b"data")
+    assert "is durable and accepts claims" in run("redis", "check", master.url).stdout
+    with MemoryZooKeeper() as zookeeper:
+        output = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, master.url]).output
+    assert str(master.port) in output
+    assert "replicas=" not in output
+
+
+@pytest.mark.slow
+def test_replica_counts_during_its_first_sync(master):
+    with LocalRedis(config={"replicaof": f"{master.host} {master.port}"}), master.client() as client:
+        eventually(lambda: client.info()["connected_slaves"] == 2, "the replica waits for the snapshot")
+        with pytest.warns(UnverifiedStore, match="replicas=1"):
+            RedisReceiver(client).check()
+
+
+@pytest.mark.slow
+def test_online_replica_without_a_tcp_port_counts():
+    with (
+        LocalRedis(config={"repl-diskless-sync-delay": 0}) as master,
+        LocalRedis() as replica,
+        master.client() as client,
+        replica.client() as admin,
+    ):
+        admin.config_set("port", 0)  # the open connection stays usable
+        admin.replicaof(master.host, master.port)
+        eventually(lambda: client.info().get("slave0", {}).get("state") == "online", "the replica is online")
+        assert client.info()["slave0"]["port"] == 0
+        with pytest.warns(UnverifiedStore, match="replicas=1"):
+            RedisReceiver(client).check()
