@@ -80,8 +80,11 @@ class PostgresProtocol:
             raise translate("", error) from error
 
     def migrate(self) -> Steps[None]:
+        # At a higher isolation level, a migration that waited for another one would not see what that one created.
+        # Both statements run in one implicit transaction, because a pooler in statement mode rejects BEGIN.
+        sql = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {self.tables.migration()}"
         try:
-            yield Send((Statement(self.tables.migration().encode()),), autocommit=True)
+            yield Send((Statement(sql.encode()),), autocommit=True)
         except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise StoreFailed("", f"the migration failed, and nothing was changed: {error}") from error
 
