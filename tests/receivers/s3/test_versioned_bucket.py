@@ -1,0 +1,88 @@
+"""On a versioned SeaweedFS bucket, the receiver finds the objects that listings omit after delete markers."""
+
+from contextlib import closing
+
+import pytest
+
+from zkfence_receivers import MarkCorrupt, StoreFailed
+from zkfence_receivers._shared._enums import warn_once
+from zkfence_receivers.testing import LocalS3
+
+from .tools.bucket import Bucket, stamp
+from .tools.wire import error_response
+
+pytestmark = pytest.mark.slow
+MORE_THAN_A_PAGE = 1010
+
+
+@pytest.fixture(scope="module")
+def server():
+    with LocalS3() as server, closing(server.client()) as client:
+        client.put_bucket_versioning(Bucket=server.bucket, VersioningConfiguration={"Status": "Enabled"})
+        yield server
+
+
+@pytest.fixture
+def bucket(server):
+    with closing(Bucket(server)) as bucket:
+        yield bucket
+
+
+def add_delete_markers(bucket, prefix, count):
+    for number in range(count):
+        bucket.delete(f"{prefix}-{number}")  # a hyphen sorts before digits and letters
+
+
+@pytest.mark.parametrize("markers", [0, MORE_THAN_A_PAGE])
+def test_deleted_pointer_raises_mark_corrupt_until_the_data_is_deleted_too(bucket, markers):
+    for token in range(10, 20):
+        bucket.store.claim("r", stamp(token)).write(b"data")
+    [body] = bucket.bodies()
+    add_delete_markers(bucket, ".zkfence/r/body/", markers)
+    bucket.delete(".zkfence/r/pointer.json")
+    with pytest.raises(MarkCorrupt, match="removed"):
+        bucket.receiver().claim("r", stamp(5))
+    bucket.delete(body)
+    assert bucket.receiver().claim("r", stamp(20)).read() is None
+
+
+def test_data_under_the_unencoded_name_is_found(bucket):
+    bucket.put("daily/report", b"unfenced")
+    add_delete_markers(bucket, "daily/report", 5)
+    with pytest.raises(StoreFailed, match="adopt"):
+        bucket.store.claim("daily/report", stamp(7))
+    for new in ("daily/rep", "daily/report-0"):
+        assert bucket.store.claim(new, stamp(7)).read() is None
+
+
+def test_dataset_has_every_file_although_temporary_files_were_deleted(bucket):
+    names = ["+first", "day=1/a b+ü%20", "part-1"]
+    with bucket.store.claim_dataset("r", stamp(7)).stage() as stage:
+        directory = stage.path.partition(f"/{bucket.prefix}/")[2]
+        for name in [*names, "-0"]:
+            bucket.put(f"{directory}/{name}", b"an earlier version")
+            bucket.put(f"{directory}/{name}", b"data")
+        add_delete_markers(bucket, f"{directory}/", MORE_THAN_A_PAGE)
+    snapshot = bucket.store.snapshot("r")
+    assert sorted(snapshot.files) == [f"{snapshot.path}/{name}" for name in names]
+    for url in snapshot.files:
+        with snapshot.open("rb", file=url) as file:
+            assert file.read() == b"data"
+
+
+@pytest.mark.parametrize("call", ["GetBucketVersioning", "ListObjectVersions"])
+def test_worker_without_the_permission_warns_and_uses_the_ordinary_listing(bucket, call, caplog):
+    warn_once.cache_clear()
+    bucket.client.meta.events.register(f"before-send.s3.{call}", lambda **_: error_response(403, "AccessDenied"))
+    for token in range(10, 20):
+        bucket.store.claim("r", stamp(token)).write(b"data")
+    bucket.delete(".zkfence/r/pointer.json")
+    with pytest.raises(MarkCorrupt, match="removed"):
+        bucket.receiver().claim("r", stamp(5))
+    assert caplog.text.count("ListBucketVersions") == 1
+
+
+def test_failed_listing_of_versions_does_not_make_a_resource_look_new(bucket):
+    bucket.client.meta.events.register("before-send.s3.ListObjectVersions", lambda **_: error_response(400))
+    with pytest.raises(StoreFailed):
+        bucket.store.claim("r", stamp(5))
