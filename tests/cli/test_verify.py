@@ -69,6 +69,20 @@ def test_diagram_falls_back_to_ascii(broken: Path) -> None:
     assert "+ claim 1.3" in result.stdout
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("utf8_mode", "corner"), [("0", "+"), ("1", "┌")])
+def test_report_in_c_locale_keeps_the_bytes_of_paths(broken, utf8_mode, corner):
+    name = "Bücher".encode() + b"-\xff.jsonl"
+    path = next(broken.iterdir()).rename(broken / os.fsdecode(name))
+    path.write_bytes(path.read_bytes() + b"{")  # the report names a file whose last line is incomplete
+    command = [sys.executable, "-c", "from zkfence.cli import main; main()", "verify", broken]
+    environment = os.environ | {"LC_ALL": "C", "PYTHONUTF8": utf8_mode, "COLUMNS": "100"}
+    result = subprocess.run(command, capture_output=True, env=environment, check=False)
+    assert (result.returncode, result.stderr) == (1, b"")
+    assert name + b" ends with an incomplete line" in result.stdout
+    assert f"{corner} claim 1.3".encode() in result.stdout
+
+
 def test_json_output_is_complete_and_parseable(broken: Path) -> None:
     result = run(broken, "--json")
     assert result.exit_code == 1
