@@ -381,6 +381,22 @@ def test_restored_copy_of_deleted_data_is_unfenced(store: FileReceiver, root: Pa
     assert store.adopt("report", stamp(9)).read() == b"one"
 
 
+@pytest.mark.parametrize(("busy_token", "quiet_token"), [(7, 9), (9, 7)])
+@pytest.mark.parametrize(("source", "target"), [("busy", "quiet"), ("quiet", "busy")])
+def test_higher_token_wins_after_copying_a_file_between_stores(tmp_path, busy_token, quiet_token, source, target):
+    for name, token, writes in (("busy", busy_token, 10), ("quiet", quiet_token, 1)):
+        with FileReceiver(tmp_path / name) as store:
+            skip_without_attributes(store)
+            report = store.claim("report", stamp(token))
+            for _ in range(writes):  # each write raises the revision in the file's attribute
+                report.write(b"data")
+    shutil.copy2(tmp_path / source / "report", tmp_path / target / "report")
+    with FileReceiver(tmp_path / target) as store:
+        assert store.mark("report").token == 9
+        with pytest.raises(StaleToken):
+            store.claim("report", stamp(8))
+
+
 def test_missing_xattr_does_not_lower_mark(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
