@@ -41,9 +41,9 @@ def test_deleted_pointer_raises_mark_corrupt_until_the_data_is_deleted_too(bucke
     add_delete_markers(bucket, ".zkfence/r/body/", markers)
     bucket.delete(".zkfence/r/pointer.json")
     with pytest.raises(MarkCorrupt, match="removed"):
-        bucket.receiver().claim("r", stamp(5))
+        bucket.store.claim("r", stamp(5))
     bucket.delete(body)
-    assert bucket.receiver().claim("r", stamp(20)).read() is None
+    assert bucket.store.claim("r", stamp(20)).read() is None
 
 
 def test_data_under_the_unencoded_name_is_found(bucket):
@@ -78,7 +78,7 @@ def test_worker_without_the_permission_warns_and_uses_the_ordinary_listing(bucke
         bucket.store.claim("r", stamp(token)).write(b"data")
     bucket.delete(".zkfence/r/pointer.json")
     with pytest.raises(MarkCorrupt, match="removed"):
-        bucket.receiver().claim("r", stamp(5))
+        bucket.store.claim("r", stamp(5))
     assert caplog.text.count("ListBucketVersions") == 1
 
 
