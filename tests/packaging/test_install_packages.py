@@ -1,8 +1,10 @@
 """Installing packages on a machine that is in use. The real apt and dpkg run in a temporary root directory."""
 
 import hashlib
+import re
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -10,7 +12,7 @@ from .conftest import ROOT
 
 pytestmark = pytest.mark.skipif(not shutil.which("apt-get"), reason="needs apt")
 
-TOOLS = "apt-get awk cat chmod diff dirname dpkg dpkg-deb dpkg-split grep mkdir paste rm sed seq sh stat tar tr"
+TOOLS = "apt-get awk cat chmod diff dirname dpkg dpkg-deb dpkg-split find grep mkdir paste rm sed seq sh stat tar tr"
 WANTS = "etc/systemd/system/multi-user.target.wants"
 
 
@@ -42,6 +44,13 @@ class Machine:
         self.stub("systemctl", f"case $1 in enable) : >{unit} ;; disable) rm {unit} ;; *) [ -e {unit} ] ;; esac")
         paths = f"--altdir {root}/etc/alternatives --admindir {root}/var/lib/dpkg/alternatives --log /dev/null"
         self.stub("update-alternatives", f'unset DPKG_ROOT; {shutil.which("update-alternatives")} {paths} "$@"')
+        self.stub("dpkg-query", f'{shutil.which("dpkg-query")} --admindir={root}/var/lib/dpkg "$@"')
+
+    def report_owner(self, owner):
+        """Make every path appear to belong to USER:GROUP, because the tests cannot create accounts."""
+        (self.root / "tools/stat").unlink()
+        user, group = owner.split(":")
+        self.stub("stat", f'[ -e "$3" ] && echo "$2" | sed "s/%U/{user}/; s/%G/{group}/"')
 
     def stub(self, name, text):
         program(self.root / "tools" / name, text)
@@ -74,7 +83,7 @@ class Machine:
 
     @property
     def installed(self):
-        rows = self.run(shutil.which("dpkg-query"), f"--admindir={self.root}/var/lib/dpkg", "--list").stdout
+        rows = self.run("dpkg-query", "--list").stdout
         return {row.split()[1]: int(row.split()[2]) for row in rows.splitlines() if row.startswith("ii")}
 
     @property
@@ -133,6 +142,124 @@ def test_package_is_not_installed_over_the_files_of_another_server(machine, pack
 
     assert advice in machine.install(package, check=False).stderr
     assert machine.installed == {}
+
+
+@pytest.mark.parametrize("directory", ["lib", "usr/lib"])
+def test_dependency_does_not_replace_a_unit(machine, directory):
+    unit = f"{directory}/systemd/system/postgresql@.service"
+    program(machine.root / unit, "mine")
+    machine.package("postgresql-common", programs=[unit])
+    machine.package("pgbouncer", "Depends: postgresql-common")
+
+    message = machine.install("pgbouncer", check=False).stderr
+
+    assert f"your unit /{unit}" in message
+    assert "ZKFENCE_PGBOUNCER" in message
+    assert "mine" in (machine.root / unit).read_text()
+    assert machine.installed == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "package",
+    [
+        *("containerd", "docker.io", "etcd-server", "krb5-admin-server", "krb5-kdc", "mariadb-server", "nftables"),
+        *("nginx-common", "pgbouncer", "postgresql-common", "prometheus", "redis-server", "rsync"),
+    ],
+)
+def test_every_unit_of_the_real_package_is_protected(machine, package):
+    files = subprocess.run(["dpkg-query", "--listfiles", package], capture_output=True, text=True).stdout
+    units = [Path(path) for path in re.findall(r"(?m)^.*/lib/systemd/system/[^/\n]+\.(?:service|socket|timer)$", files)]
+    aliases = [alias for unit in units for alias in re.findall(r"(?m)^Alias=(\S+)", unit.read_text())]
+    machine.package(package)
+    # Docker is installed only on demand, so its names must not depend on this machine.
+    known = {"containerd": ["containerd.service"], "docker.io": ["docker.service", "docker.socket"]}
+    names = {*known.get(package, []), *aliases, *(unit.name for unit in units)}
+    if not names:
+        pytest.skip(f"needs the package {package}")
+
+    for name in names:
+        program(own := machine.root / "usr/lib/systemd/system" / name, "")
+        assert name in machine.install(package, check=False).stderr
+        own.unlink()
+
+
+@pytest.mark.slow
+def test_packaged_and_unrelated_units_are_no_obstacle(machine):
+    for name in ("etcd.service", "nginx-backup.service"):
+        program(machine.root / "usr/lib/systemd/system" / name, "")
+    (machine.root / "lib").symlink_to("usr/lib")
+    for version in (1, 2):
+        units = ["lib/systemd/system/nginx.service"]
+        machine.package("nginx-common", programs=units, version=version, installed=version == 1)
+    machine.package("nginx", "Depends: nginx-common (>= 2)")
+
+    machine.install("nginx")
+
+    assert machine.installed == {"nginx": 1, "nginx-common": 2}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("package", "path", "content", "owner", "mode", "harmless"),
+    [
+        ("redis-tools", "etc/redis", "6380.conf", "root:root", 0o755, False),
+        ("redis-tools", "etc/redis", "", "root:root", 0o755, True),
+        ("redis-tools", "var/log/redis", "", "app:app", 0o755, False),
+        ("redis-tools", "var/log/redis", "log", "redis:adm", 0o750, True),
+        ("redis-tools", "var/lib/redis", "", "UNKNOWN:root", 0o755, False),
+        ("postgresql", "var/lib/postgresql", "data", "root:root", 0o755, True),
+        ("postgresql", "var/lib/postgresql", ".psql_history", "UNKNOWN:UNKNOWN", 0o755, True),
+        ("postgresql", "var/lib/postgresql", "PG_VERSION", "UNKNOWN:root", 0o700, False),
+        ("postgresql", "var/lib/postgresql", "data", "app:app", 0o755, False),
+        ("postgresql", "var/lib/postgresql", "data", "root:app", 0o750, False),
+        ("postgresql", "var/log/postgresql", "log", "app:app", 0o755, False),
+        ("postgresql", "var/log/postgresql", "log", "root:UNKNOWN", 0o775, True),
+        ("prometheus", "var/lib/prometheus", "node-exporter", "root:root", 0o755, True),
+        ("nginx-common", "var/log/nginx", "log", "app:app", 0o755, False),
+    ],
+)
+def test_directory_is_an_obstacle_only_if_a_server_could_lose_it(
+    machine, package, path, content, owner, mode, harmless
+):
+    (machine.root / path / content).mkdir(parents=True)
+    (machine.root / path).chmod(mode)
+    machine.report_owner(owner)
+    machine.package("postgresql-common")
+    machine.package(package, *(["Depends: postgresql-common"] if package == "postgresql" else []))
+
+    message = machine.install(package, check=harmless).stderr
+
+    assert (package in machine.installed) == harmless
+    assert harmless or f"mode of /{path}." in message
+
+
+@pytest.mark.parametrize(("needed", "owner", "harmless"), [(1, "app", True), (2, "app", False), (2, "UNKNOWN", True)])
+def test_installed_redis_tools_take_directories_only_in_an_upgrade(machine, needed, owner, harmless):
+    for version in (1, 2):
+        machine.package("redis-tools", version=version, installed=version == 1)
+    machine.package("redis-server", f"Depends: redis-tools (>= {needed})")
+    (machine.root / "var/log/redis").mkdir()
+    machine.report_owner(f"{owner}:adm")
+
+    machine.install("redis-server", check=harmless)
+
+    assert ("redis-server" in machine.installed) == harmless
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("series", "owner", "harmless"), [("10.11", "mysql", True), ("11.8", "mysql", False), ("10.11", "app", False)]
+)
+def test_mariadb_may_return_to_its_own_databases(machine, series, owner, harmless):
+    for name in ("ibdata1", f"debian-{series}.flag"):
+        program(machine.root / "var/lib/mysql" / name, "")
+    machine.report_owner(f"{owner}:{owner}")
+    machine.package("mariadb-server", version="1:10.11.6-1")
+
+    message = machine.install("mariadb-server", check=harmless).stderr
+
+    assert harmless or "the databases in /var/lib/mysql" in message
 
 
 @pytest.mark.parametrize("has_systemd", [True, False])
