@@ -125,9 +125,9 @@ class Objects(ABC):
     def _delete_batch(self, keys: list[str]) -> list[str]:
         """Delete several objects in one request, and return the keys that were not deleted."""
 
-    def relist(self, prefix: str) -> Iterator[tuple[str, Entry]]:
-        """Call after `entries`. If that listing may have omitted objects, yield all of them by a slower method."""
-        return iter(())
+    def all_entries(self, prefix: str) -> dict[str, Entry]:
+        """Like `entries`, but also look behind delete markers that end a listing early. Too slow for every sweep."""
+        return dict(self.entries(prefix))
 
     def uploads(self, prefix: str) -> list[tuple[str, str]]:
         """Return the key and id of each unfinished multipart upload, if the client can list them."""

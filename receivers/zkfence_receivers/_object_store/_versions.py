@@ -163,7 +163,6 @@ class ObjectVersions(Versions):
 
 def list_files(objects: Objects, directory: str) -> Manifest:
     """List a directory's files. Directory markers are omitted, even if obstore has stripped their trailing slash."""
-    prefix = f"{directory}/"
-    found = {key[len(prefix) :]: entry for key, entry in (*objects.entries(prefix), *objects.relist(prefix))}
+    found = {key[len(directory) + 1 :]: entry for key, entry in objects.all_entries(f"{directory}/").items()}
     parents = {""} | {name.rpartition("/")[0] for name in found}
     return {name: entry for name, entry in found.items() if entry.size or not (name in parents or name.endswith("/"))}

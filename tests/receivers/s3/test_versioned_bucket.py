@@ -4,8 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from zkfence_receivers import MarkCorrupt, StoreFailed
-from zkfence_receivers._shared._enums import warn_once
+from zkfence_receivers import MarkCorrupt, S3Receiver, StoreFailed
 from zkfence_receivers.testing import LocalS3
 
 from .tools.bucket import Bucket, stamp
@@ -55,8 +54,8 @@ def test_data_under_the_unencoded_name_is_found(bucket):
         assert bucket.store.claim(new, stamp(7)).read() is None
 
 
-def test_dataset_has_every_file_although_temporary_files_were_deleted(bucket):
-    names = ["+first", "day=1/a b+ü%20", "part-1"]
+def test_dataset_has_every_file_although_temporary_files_were_deleted(server, bucket):
+    names = ["+first", "day=1/a b+ü%20", "part-1", "run-2/a", "run/a"]
     with bucket.store.claim_dataset("r", stamp(7)).stage() as stage:
         directory = stage.path.partition(f"/{bucket.prefix}/")[2]
         for name in [*names, "-0"]:
@@ -68,21 +67,22 @@ def test_dataset_has_every_file_although_temporary_files_were_deleted(bucket):
     for url in snapshot.files:
         with snapshot.open("rb", file=url) as file:
             assert file.read() == b"data"
+    with closing(server.client()) as new_client:
+        reader = S3Receiver(new_client, bucket.name, prefix=bucket.prefix, durability="asserted")
+        assert reader.snapshot("r").files == snapshot.files
 
 
-@pytest.mark.parametrize("call", ["GetBucketVersioning", "ListObjectVersions"])
-def test_worker_without_the_permission_warns_and_uses_the_ordinary_listing(bucket, call, caplog):
-    warn_once.cache_clear()
-    bucket.client.meta.events.register(f"before-send.s3.{call}", lambda **_: error_response(403, "AccessDenied"))
-    for token in range(10, 20):
-        bucket.store.claim("r", stamp(token)).write(b"data")
+def test_deleted_pointer_is_detected_without_the_permission_to_list_versions(bucket):
+    denial = error_response(403, "AccessDenied")
+    bucket.client.meta.events.register("before-send.s3.ListObjectVersions", lambda **_: denial)
+    bucket.store.claim("r", stamp(7)).write(b"data")
+    add_delete_markers(bucket, ".zkfence/r/body/", MORE_THAN_A_PAGE)
     bucket.delete(".zkfence/r/pointer.json")
     with pytest.raises(MarkCorrupt, match="removed"):
         bucket.store.claim("r", stamp(5))
-    assert caplog.text.count("ListBucketVersions") == 1
 
 
 def test_failed_listing_of_versions_does_not_make_a_resource_look_new(bucket):
-    bucket.client.meta.events.register("before-send.s3.ListObjectVersions", lambda **_: error_response(400))
+    bucket.client.meta.events.register("before-send.s3.ListObjectVersions", lambda **_: error_response(500))
     with pytest.raises(StoreFailed):
         bucket.store.claim("r", stamp(5))
