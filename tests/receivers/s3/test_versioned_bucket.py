@@ -1,5 +1,6 @@
 """On a versioned SeaweedFS bucket, the receiver finds the objects that listings omit after delete markers."""
 
+import weakref
 from contextlib import closing
 
 import pytest
@@ -86,3 +87,9 @@ def test_failed_listing_of_versions_does_not_make_a_resource_look_new(bucket):
     bucket.client.meta.events.register("before-send.s3.ListObjectVersions", lambda **_: error_response(500))
     with pytest.raises(StoreFailed):
         bucket.store.claim("r", stamp(5))
+
+
+def test_client_can_be_a_proxy_object(bucket):
+    store = S3Receiver(weakref.proxy(bucket.client), bucket.name, prefix=bucket.prefix, durability="asserted")
+    store.claim("r", stamp(7)).write(b"data")
+    assert bucket.data() == b"data"
