@@ -35,7 +35,8 @@ def figures():
     yield f" is {measured('Whole jobs', '`FOR UPDATE`', 1, 2, 3, 4, separator=' to ')} times as fast"
     yield f"release | {per_store('Whole jobs', '(-orders)?', 1, 2)} |"
     yield f"every server | {per_store('Whole jobs', '(-orders)?', 3, 4)} |"
-    local, remote = (measured("Locks", "1 process, (kept )?lock object", column) for column in (1, 2))
+    local = measured("Locks", ".*(lock object|shared names)", 1)
+    remote = measured("Locks", ".*(lock object|names)", 2)
     yield f"| {local} locally ({measured('Locks', '1 process, new names', 1)} for new names), {remote} over"
     yield f"100 bytes | {per_store('Receivers', '', 1)}, S3 {measured('Receivers', '`s3`', 1)} |"
     protected = (measured("Receivers", row, column) for column in (1, 2) for row in ("PostgreSQL", "MariaDB"))
