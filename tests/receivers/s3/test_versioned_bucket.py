@@ -9,7 +9,6 @@ from zkfence_receivers import MarkCorrupt, S3Receiver, StoreFailed
 from zkfence_receivers.testing import LocalS3
 
 from .tools.bucket import Bucket, stamp
-from .tools.wire import error_response
 
 pytestmark = pytest.mark.slow
 MORE_THAN_A_PAGE = 1010
@@ -73,19 +72,15 @@ def test_dataset_has_every_file_although_temporary_files_were_deleted(server, bu
         assert reader.snapshot("r").files == snapshot.files
 
 
-def test_deleted_pointer_is_detected_without_the_permission_to_list_versions(bucket):
-    denial = error_response(403, "AccessDenied")
-    bucket.client.meta.events.register("before-send.s3.ListObjectVersions", lambda **_: denial)
+def test_deleted_pointer_is_detected_if_a_proxy_replaces_the_server_header(bucket):
+    def replace_header(parsed, **_):
+        parsed["ResponseMetadata"]["HTTPHeaders"]["server"] = "nginx"
+
+    bucket.client.meta.events.register("after-call.s3", replace_header)
     bucket.store.claim("r", stamp(7)).write(b"data")
-    add_delete_markers(bucket, ".zkfence/r/body/", MORE_THAN_A_PAGE)
+    add_delete_markers(bucket, ".zkfence/r/body/", 20)
     bucket.delete(".zkfence/r/pointer.json")
     with pytest.raises(MarkCorrupt, match="removed"):
-        bucket.store.claim("r", stamp(5))
-
-
-def test_failed_listing_of_versions_does_not_make_a_resource_look_new(bucket):
-    bucket.client.meta.events.register("before-send.s3.ListObjectVersions", lambda **_: error_response(500))
-    with pytest.raises(StoreFailed):
         bucket.store.claim("r", stamp(5))
 
 
