@@ -25,8 +25,9 @@ from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 from zkfence_receivers import open_receiver
 from zkfence_receivers._urls._parse import absolute
-from zkfence_receivers.testing._signals import freeze, has_exited, thaw
+from zkfence_receivers.testing._signals import children_of, freeze, has_exited, thaw
 
+from ..tools import exiting_process
 from ..tools.proxy import Proxy
 from ..tools.waiting import TIMEOUT, Stopwatch, eventually
 from .conftest import ON_A_TERMINAL, ZKFENCE
@@ -73,10 +74,8 @@ class Run:
         return found
 
     def supervisor(self) -> int:
-        [pid] = (
-            (Path("/proc") / str(self.process.pid) / "task" / str(self.process.pid) / "children").read_text().split()
-        )
-        return int(pid)
+        [pid] = children_of(self.process.pid)
+        return pid
 
     def wait_for_forwarded_signals(self) -> None:
         """Wait until the supervisor has queued the standard signals below SIGWINCH that were sent to it."""
@@ -388,7 +387,7 @@ def test_full_stderr_pipe_does_not_block_kill_or_restart(zkfence_ensemble, zkfen
     with running(zkfence_ensemble.hosts, "a", *options, command=(sys.executable, "-c", program)) as run:
         first = Path("/proc", run.line().strip())
         zkfence_zk.delete(FencedLock(zkfence_zk, "a", namespace=zkfence_namespace).contenders()[0].path)
-        eventually(lambda: not first.exists(), "the command is killed")
+        eventually(lambda: not os.access(first, os.F_OK), "the command is killed")
         eventually(run.processes, "the command is restarted", every=0.1)
 
 
@@ -429,6 +428,15 @@ def start(zkfence_ensemble, zkfence_namespace):
 @pytest.fixture
 def lock(zkfence_zk, zkfence_namespace):
     return FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
+
+
+@pytest.mark.slow
+def test_background_process_finishes_although_an_unrelated_process_exits(start, tmp_path, monkeypatch):
+    fault = f"{Path(exiting_process.__file__).read_text()}\nfail_below('/proc/{os.getpid()}/', setattr)"
+    (tmp_path / "sitecustomize.py").write_text(fault)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    run = start(command=("sh", "-c", "(sleep 1; echo finished) &"))
+    assert run.wait()[:2] == (0, "finished\n")
 
 
 @pytest.mark.slow
@@ -586,7 +594,7 @@ def test_reader_gets_eof_when_command_closes_stdout(start):
 def test_hold_at_least_option_preserves_exit_status(ended_by, start, lock, zkfence_zk):
     run = start("--hold-at-least", "300ms" if ended_by == "time" else "1h", command=("sh", "-c", "echo $$; exit 7"))
     command = Path("/proc", run.line().strip())
-    eventually(lambda: not command.exists(), "the command has exited")
+    eventually(lambda: not os.access(command, os.F_OK), "the command has exited")
     if ended_by == "signal":
         with pytest.raises(LockTimeout):
             lock.acquire(timeout=0.5)

@@ -12,11 +12,13 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, TypeVar
+
+from .._shared._proc import read_stats
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -28,7 +30,6 @@ _SITE_PACKAGES: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("plat
 _IO_MODULES: Final = frozenset({"_io", "_socket", "_sqlite3", "_ssl", "fcntl", "mmap", "posix", "select", "sqlite3"})
 _WAIT_LIMITS: Final = (0.01, 0.25)  # minimum and maximum seconds to wait for the other client, which may be blocked
 _MAX_WAIT: Final = 5.0  # upper limit on that wait while the other client is runnable, as on an overloaded machine
-_THREADS: Final = Path("/proc/self/task")
 
 
 @cache
@@ -53,12 +54,8 @@ def _spread_evenly(steps: Sequence[int], limit: int) -> list[int]:
 
 def _any_thread_busy() -> bool:
     """Return whether another thread of this process is running or runnable. Always false outside Linux."""
-    me = str(threading.get_native_id())
-    for thread in _THREADS.iterdir() if _THREADS.is_dir() else ():
-        with suppress(OSError):  # the thread has just exited
-            if thread.name != me and (thread / "stat").read_text().rpartition(") ")[2].startswith("R"):
-                return True
-    return False
+    me = threading.get_native_id()
+    return any(thread != me and fields[0] == "R" for thread, fields in read_stats("/proc/self/task").items())
 
 
 class Stepper:

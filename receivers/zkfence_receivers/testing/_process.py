@@ -48,7 +48,11 @@ for file in "$1"/*/pid; do
     [ -e "$file" ] || continue
     pid=$(cat "$file")
     kill -STOP "$pid"
-    children=$(cat /proc/"$pid"/task/*/children || ps -A -o pid=,ppid= | awk -v parent="$pid" '$2 == parent {print $1}')
+    if [ -d /proc/self/task ]; then
+        children=$(grep -lx "PPid:[[:space:]]*$pid" /proc/[0-9]*/status | cut -d/ -f3)
+    else
+        children=$(ps -A -o pid=,ppid= | awk -v parent="$pid" '$2 == parent {print $1}')
+    fi
     kill -KILL $children "$pid"
 done
 for file in "$1"/*/litter; do

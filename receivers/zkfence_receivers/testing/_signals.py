@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
 import subprocess
 from pathlib import Path
 from typing import Final
 
+from .._shared._proc import read_stats
 from ._wait import wait_until
 
 _STOPPED: Final = frozenset("Tt")
@@ -35,9 +35,8 @@ def thaw(pid: int) -> None:
 
 
 def children_of(pid: int) -> list[int]:
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # no /proc, or the process has just exited
-        tasks = list(Path(f"/proc/{pid}/task").iterdir())
-        return [int(child) for task in tasks for child in (task / "children").read_text().split()]
+    if Path("/proc/self/task").exists():  # slim images have no ps, and some kernels have no "children" files
+        return [child for child, fields in read_stats("/proc").items() if int(fields[1]) == pid]
     output = subprocess.run(["ps", "-A", "-o", "pid=,ppid="], capture_output=True, check=False, text=True).stdout
     pairs = [line.split() for line in output.splitlines()]
     return [int(child) for child, parent in pairs if parent == str(pid)]
@@ -52,16 +51,4 @@ def _thread_states(pid: int) -> set[str]:
     if not Path("/proc/self/task").exists():
         output = subprocess.run(["ps", "-o", "state=", "-p", str(pid)], capture_output=True, check=False, text=True)
         return set(output.stdout.strip()[:1])
-    try:
-        tasks = list(Path(f"/proc/{pid}/task").iterdir())
-    except FileNotFoundError:
-        return set()
-    return {state for task in tasks if (state := _state(task))}
-
-
-def _state(task: Path) -> str | None:
-    try:
-        # The format is "pid (name) state ...", and the name may contain parentheses.
-        return (task / "stat").read_text(errors="replace").rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
-        return None
+    return {fields[0] for fields in read_stats(f"/proc/{pid}/task").values()}

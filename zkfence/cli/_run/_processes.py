@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator, Set
 from pathlib import Path
 from typing import Final, NoReturn
 
+from zkfence_receivers._shared._proc import read_stats
+
 EXIT_NOT_EXECUTABLE: Final = 126
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -76,10 +78,8 @@ def descendants(exclude: Set[int] = frozenset()) -> set[int]:
         # AttributeError means macOS, where os.waitid() is missing before Python 3.13 and there is no /proc to scan.
         return set()
     children = defaultdict(set)
-    for entry in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):  # the process has just exited
-            parent = entry.read_text(errors="replace").rpartition(")")[2].split()[1]
-            children[int(parent)].add(int(entry.parent.name))
+    for pid, fields in read_stats("/proc").items():
+        children[int(fields[1])].add(pid)
     found, unseen = set[int](), {os.getpid()}
     while unseen:
         unseen = set[int]().union(*(children[pid] for pid in unseen)) - exclude
@@ -126,10 +126,7 @@ class Command:
 
     def is_exiting(self) -> bool:
         """Return whether all threads have exited or begun to, so that no signal can change the exit status."""
-        flags = []
-        for entry in Path(f"/proc/{self.pid}/task").glob("*/stat"):
-            with contextlib.suppress(OSError):  # the thread has just exited
-                flags.append(int(entry.read_text(errors="replace").rpartition(")")[2].split()[6]))
+        flags = [int(fields[6]) for fields in read_stats(f"/proc/{self.pid}/task").values()]
         return bool(flags) and all(each & _PF_EXITING for each in flags)
 
     def send(self, signum: int) -> None:
