@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from zkfence_receivers._shared._settings_text import boolean
 from zkfence_receivers.testing import ServerFailed
 from zkfence_receivers.testing._process import ServerProcess, Workspace
-from zkfence_receivers.testing._server import LOOPBACK, free_ports, with_free_ports
+from zkfence_receivers.testing._server import LOOPBACK, free_ports, shell_prefix, with_free_ports
 from zkfence_receivers.testing._wait import wait_until
 
 from ._installation import Installation, find_installation
@@ -31,7 +31,7 @@ _JVM_OPTIONS: Final = (
     "-Dznode.container.checkIntervalMs=200",  # so that tests see temporary locks removed; the default is a minute
     "-Dzookeeper.nio.numWorkerThreads=0",  # handle requests in the I/O thread, which saves about 20% of the work
 )
-_LOCALE: Final = ("/usr/bin/env", "LC_ALL=C.UTF-8")  # in the C locale, Java cannot open non-ASCII paths
+_LOCALE: Final = shell_prefix("export LC_ALL=C.UTF-8")  # in the C locale, Java cannot open non-ASCII paths
 _START_TIMEOUT: Final = 60.0
 
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import os
-import shutil
 import sys
 import sysconfig
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from .._shared._settings_text import variable
 from ._process import ServerNotFound
-from ._server import LOOPBACK, LocalServer
+from ._server import LOOPBACK, LocalServer, shell_prefix, which
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
@@ -131,7 +130,7 @@ class LocalS3(LocalObjectStore):
         (self.folder / "options").write_text("s3.iam=false\ns3.port.iceberg=0\ns3.port.lance=0\n")
         return [
             # With these variables set, SeaweedFS would require them as credentials.
-            *("/usr/bin/env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY"),
+            *shell_prefix("unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY"),
             binary,
             "-logtostderr=true",
             "server",
@@ -182,9 +181,9 @@ class LocalMoto(LocalObjectStore):
 
 def find_weed(executable: str | os.PathLike[str] | None = None) -> str:
     requested = executable or variable(EXECUTABLE_VARIABLE)
-    if path := shutil.which(requested or "weed"):
+    if path := which(requested or "weed"):
         return path
-    if not requested and (path := shutil.which("weed", path=sysconfig.get_path("scripts"))):
+    if not requested and (path := which("weed", sysconfig.get_path("scripts"))):
         return path
     raise ServerNotFound(
         f"The SeaweedFS binary {os.fspath(requested or 'weed')!r} was not found. Install conda-forge's "

@@ -186,13 +186,27 @@ class UnprivilegedServer(LocalServer):
 
 def find_binary(name: str, requested: str | os.PathLike[str] | None, folders: list[Path], advice: str) -> str:
     """Return the path of ``requested``, or of ``name`` on the ``PATH`` or in ``folders``. Raises `ServerNotFound`."""
-    if path := shutil.which(requested or name):
+    if path := which(requested or name):
         return path
     if not requested:
         for folder in folders:
-            if path := shutil.which(name, path=folder):
+            if path := which(name, folder):
                 return path
     raise ServerNotFound(f"No {name}: {os.fspath(requested or name)!r} was not found. {advice}")
+
+
+def which(name: str | os.PathLike[str], directory: str | Path | None = None) -> str | None:
+    """Like ``shutil.which``, but return an absolute path, because a server runs in another working directory.
+
+    Symbolic links are not resolved, because programs such as Redis choose their mode by the name that they run under.
+    """
+    path = shutil.which(name, path=directory)
+    return path and str(Path(path).absolute())
+
+
+def shell_prefix(script: str) -> tuple[str, ...]:
+    """Return a prefix for a command that first runs ``script``. Unlike ``env``, it accepts paths that contain "="."""
+    return "/bin/sh", "-c", f'{script}; exec "$0" "$@"'
 
 
 def free_ports(count: int) -> list[int]:
@@ -219,7 +233,8 @@ def _bound_socket() -> socket.socket:
     highest = _first_ephemeral() - 1
     for _ in range(200 if highest > 2 * _MIN_PORT else 0):
         with contextlib.suppress(OSError):
-            return _bind(random.randint(_MIN_PORT, highest))  # noqa: S311
+            # Parallel test workers may all have given the global generator the same seed.
+            return _bind(random.SystemRandom().randint(_MIN_PORT, highest))
     return _bind(0)
 
 
