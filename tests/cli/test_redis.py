@@ -10,7 +10,8 @@ import redis
 
 from zkfence.cli._stores._store import masked
 from zkfence_receivers import RedisReceiver, StaleToken, Stamp, Token
-from zkfence_receivers._redis._library import REVISION
+from zkfence_receivers._redis import _admin
+from zkfence_receivers._redis._library import LIBRARY, REVISION
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._wait import wait_until
 
@@ -67,6 +68,55 @@ def test_deploy_does_not_replace_newer_library_version(client: redis.Redis, url:
     client.execute_command("FUNCTION", "LOAD", "REPLACE", newer)
     assert "newer than this one" in run("redis", "deploy", url).stdout
     client.function_flush()
+
+
+def unrelated_library(name):
+    return f"#!lua name={name}\r\nredis.register_function('zkfence_1_claim', function() return 1 end)".encode()
+
+
+@pytest.fixture
+def without_library(client):
+    client.function_flush()
+    yield
+    client.function_flush()
+
+
+@pytest.mark.usefixtures("without_library")
+@pytest.mark.parametrize(
+    ("other", "status", "message"),
+    [
+        (LIBRARY, 0, "there already"),
+        (LIBRARY.replace(b"-- revision %d" % REVISION, b"-- revision 1"), 0, "replaced an older one"),
+        (LIBRARY.replace(b"-- revision ", b"-- revision 9"), 0, "newer than this one"),
+        (unrelated_library("zkfence_1"), 1, "not zkfence's"),
+        (unrelated_library("other"), 1, "already exists"),
+    ],
+    ids=["same", "older", "newer", "same library name", "same function name"],
+)
+def test_deploy_checks_the_library_that_another_client_loads_first(client, url, monkeypatch, other, status, message):
+    load_library = _admin.load_library
+
+    def load_second(*, replace):
+        if not client.function_list():
+            client.function_load(other)
+        return load_library(replace=replace)
+
+    monkeypatch.setattr(_admin, "load_library", load_second)
+    result = run("redis", "deploy", url)
+    assert result.status == status
+    assert message in result.stdout + result.stderr
+
+
+@pytest.mark.usefixtures("without_library")
+def test_printed_library_works_with_crlf_line_endings(client, url):
+    client.function_load(run("redis", "deploy", "--print").stdout.replace("\n", "\r\n"))
+    store = RedisReceiver(client)
+    handle = store.claim("r", Stamp(Token(7), LOCK, "a"))
+    handle.write(b"one\ntwo")
+    assert store.claim("r", Stamp(Token(8), LOCK, "b")).read() == b"one\ntwo"
+    with pytest.raises(StaleToken):
+        handle.write(b"stale")
+    assert "there already" in run("redis", "deploy", url).stdout
 
 
 def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> None:

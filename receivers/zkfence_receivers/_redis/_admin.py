@@ -102,6 +102,9 @@ class _Deploy(Query[Deployed]):
             return Deployed.NEWER if revision > REVISION else Deployed.CURRENT
         loaded = yield from load_library(replace=revision > 0)
         if isinstance(loaded, Exception):
+            # Either another client has just loaded the library, or an unrelated one uses the same function names.
+            if "already exists" in str(loaded) and (yield from read_revision("")) > revision:
+                return (yield from self.steps(server, new_connection=new_connection))
             raise loaded
         return Deployed.REPLACED if revision else Deployed.LOADED
 
