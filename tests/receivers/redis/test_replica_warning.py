@@ -3,6 +3,7 @@
 import asyncio
 import json
 import subprocess
+from contextlib import contextmanager
 
 import pytest
 import redis.asyncio
@@ -62,19 +63,25 @@ def test_both_check_commands_warn(server):
     assert any("replicas=1" in line and "warning" in line.lower() for line in output.splitlines()), output
 
 
+@contextmanager
+def running_backup(master):
+    command = ["redis-cli", "-p", str(master.port), "--rdb", "-"]
+    with master.client() as client:
+        before = client.info()["connected_slaves"]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as backup:
+            try:
+                eventually(lambda: f"slave{before}" in client.info(), "the backup has started")
+                yield
+            finally:
+                backup.kill()
+
+
 @pytest.fixture
 def master():
     """A server during a backup. It postpones the snapshot, so every sync stays unfinished."""
-    with (
-        LocalRedis(config={"repl-diskless-sync": "yes", "repl-diskless-sync-delay": 600}) as master,
-        master.client() as client,
-        subprocess.Popen(["redis-cli", "-p", str(master.port), "--rdb", "-"], stdout=subprocess.DEVNULL) as backup,
-    ):
-        try:
-            eventually(lambda: "slave0" in client.info(), "the backup has started")
-            yield master
-        finally:
-            backup.kill()
+    config = {"repl-diskless-sync": "yes", "repl-diskless-sync-delay": 600}
+    with LocalRedis(config=config) as master, running_backup(master):
+        yield master
 
 
 @pytest.mark.slow
@@ -94,6 +101,14 @@ def test_replica_counts_during_its_first_sync(master):
     with LocalRedis(config={"replicaof": f"{master.host} {master.port}"}), master.client() as client:
         eventually(lambda: client.info()["connected_slaves"] == 2, "the replica waits for the snapshot")
         with pytest.warns(UnverifiedStore, match="replicas=1"):
+            RedisReceiver(client).check()
+
+
+@pytest.mark.slow
+def test_only_the_replica_counts_between_two_backups(master):
+    with LocalRedis(config={"replicaof": f"{master.host} {master.port}"}), master.client() as client:
+        eventually(lambda: client.info()["connected_slaves"] == 2, "the replica waits for the snapshot")
+        with running_backup(master), pytest.warns(UnverifiedStore, match="replicas=1"):
             RedisReceiver(client).check()
 
 
