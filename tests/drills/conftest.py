@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -53,3 +54,20 @@ def open_bank(zookeeper: str, cleanup: ExitStack) -> Callable[[Ledger], Bank]:
         return bank
 
     return open_bank
+
+
+@pytest.fixture
+def bucket(zkfence_s3, zkfence_namespace, tmp_path, monkeypatch):
+    for name in [name for name in os.environ if name.startswith(("AWS_", "RCLONE_"))]:
+        monkeypatch.delenv(name)
+    for name, value in {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": zkfence_s3.url}.items():
+        monkeypatch.setenv(f"RCLONE_CONFIG_S3_{name}", value)
+    for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(f"RCLONE_CONFIG_S3_{name}", "anyone")
+        monkeypatch.setenv(f"AWS_{name}", "anyone")
+    monkeypatch.setenv("RCLONE_CONFIG", str(tmp_path / "rclone.conf"))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", zkfence_s3.url)
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
+    with closing(zkfence_s3.client()) as client:
+        client.create_bucket(Bucket=zkfence_namespace.strip("/"))
+    return f"s3:/{zkfence_namespace}"

@@ -52,7 +52,11 @@ class StoredResource:
             return state
         state = self.pointer()  # read the pointer again, in case the resource's first write has just happened
         if state.pointer is None:
-            raise MarkCorrupt(self.resource, "the pointer was removed, but the data still exists")
+            raise MarkCorrupt(
+                self.resource,
+                "the pointer was removed, but the data still exists",
+                'Follow "Recovering a deleted pointer" in `zkfence docs s3`',
+            )
         return state
 
     def _check_unencoded(self) -> None:

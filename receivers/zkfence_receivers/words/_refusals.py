@@ -255,7 +255,9 @@ class Unfenced(Refused):
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         return (
             f"{resource!r} has data without a matching mark: it predates zkfence, was written without the receiver, "
-            "or its mark was removed. Stop all unfenced writers, then call adopt(), or adopt_folder() for a directory. "
+            "or its mark was removed. In an object store, do not adopt a resource that zkfence has written before, "
+            'because that restores an outdated value: follow "Recovering a deleted pointer" in `zkfence docs s3`. '
+            "Otherwise, stop all unfenced writers, then call adopt(), or adopt_folder() for a directory. "
             "If this is a file store that was copied without its extended attributes, run `zkfence receiver recover`"
         )
 
