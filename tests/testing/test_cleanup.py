@@ -83,7 +83,7 @@ def guards_of(workspace: Path) -> list[Path]:
 
 def cmdline_mentions(process: Path, workspace: Path) -> bool:
     try:
-        return str(workspace) in (process / "cmdline").read_text()
+        return os.fsencode(workspace) in (process / "cmdline").read_bytes()
     except (FileNotFoundError, ProcessLookupError):
         return False
 

@@ -37,9 +37,9 @@ def child(tmp_path, monkeypatch):
         yield child.pid
 
 
-@pytest.mark.parametrize("exiting", ["/proc/{pid}/task/{pid}/", "/proc/1/"], ids=["thread", "unrelated process"])
-def test_child_is_found_while_others_exit(child, monkeypatch, exiting):
-    fail_below(exiting.format(pid=os.getpid()), monkeypatch.setattr)
+def test_child_is_found_while_a_thread_and_an_unrelated_process_exit(child, monkeypatch):
+    fail_below(f"/proc/{os.getpid()}/task/{os.getpid()}/", monkeypatch.setattr)
+    fail_below("/proc/1/", monkeypatch.setattr)
     assert child in children_of(os.getpid())
     assert children_of(child) == []
     assert not has_exited(child)

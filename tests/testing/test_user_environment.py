@@ -6,6 +6,7 @@ import shutil
 import tempfile
 from contextlib import chdir
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 
@@ -72,9 +73,11 @@ def test_zookeeper_starts_from_a_relative_path(checkout, monkeypatch, variable, 
     installed = find_installation()
     (checkout / "jre").symlink_to(Path(installed.java).parents[1])
     (checkout / "lib").mkdir()
-    for number, entry in enumerate(map(Path, installed.classpath.split(os.pathsep))):
-        for jar in entry.parent.glob(entry.name):
-            (checkout / "lib" / f"{jar.stem}-{number}{jar.suffix}").symlink_to(jar)
+    # A manifest preserves the order of the installed jars, which "lib/*" would not.
+    entries = map(Path, installed.classpath.split(os.pathsep))
+    jars = "\n  ".join(jar.as_uri() for entry in entries for jar in entry.parent.glob(entry.name))
+    with ZipFile(checkout / "lib/zookeeper.jar", "w") as archive:
+        archive.writestr("META-INF/MANIFEST.MF", f"Manifest-Version: 1.0\nClass-Path: {jars}\n")
     monkeypatch.delenv("ZKFENCE_ZOOKEEPER_CLASSPATH" if "ZOOKEEPER" in variable else "JAVA_HOME", raising=False)
     monkeypatch.setenv(variable, value)
     with LocalEnsemble() as ensemble:
@@ -90,11 +93,12 @@ def test_redis_and_sentinel_start_if_the_locale_is_not_installed(monkeypatch, va
 
 
 @pytest.mark.skipif(not shutil.which("locale"), reason="needs the locale command")
-def test_redis_keeps_an_installed_locale(tmp_path, monkeypatch):
+def test_redis_keeps_its_collation_if_only_another_locale_is_missing(tmp_path, monkeypatch):
     wrapper = tmp_path / "redis-server"
-    wrapper.write_text(f'#!/bin/sh\necho "$LC_ALL" >locale\nexec "{find_redis_server()}" "$@"\n')
+    wrapper.write_text(f'#!/bin/sh\necho "${{LC_ALL:-$LANG}}" >locale\nexec "{find_redis_server()}" "$@"\n')
     wrapper.chmod(0o755)
-    monkeypatch.setenv("LC_ALL", "C.UTF-8")
+    monkeypatch.setenv("LANG", "C.UTF-8")
+    monkeypatch.setenv("LC_TIME", "zz_ZZ.UTF-8")
     with LocalRedis(executable=wrapper) as server:
         assert (server.folder / "locale").read_text() == "C.UTF-8\n"
 

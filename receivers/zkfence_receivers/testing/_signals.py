@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -35,7 +36,10 @@ def thaw(pid: int) -> None:
 
 
 def children_of(pid: int) -> list[int]:
-    if Path("/proc/self/task").exists():  # slim images have no ps, and some kernels have no "children" files
+    with contextlib.suppress(OSError):  # a thread has just exited, or the kernel has no "children" files
+        tasks = list(Path(f"/proc/{pid}/task").iterdir())
+        return [int(child) for task in tasks for child in (task / "children").read_text().split()]
+    if Path("/proc/self/task").exists():  # scanning all processes is slower, but needs no ps, which slim images lack
         return [child for child, fields in read_stats("/proc").items() if int(fields[1]) == pid]
     output = subprocess.run(["ps", "-A", "-o", "pid=,ppid="], capture_output=True, check=False, text=True).stdout
     pairs = [line.split() for line in output.splitlines()]
