@@ -1,40 +1,45 @@
 """Drills of the procedures in docs/s3.md that recover a resource whose pointer was deleted."""
 
 from contextlib import closing
+from urllib.parse import quote
 
 import pytest
 
 import zkfence
 from zkfence_receivers import MarkCorrupt, S3Receiver, StaleToken, Unfenced
 
-from .tools.procedures import Operator, code, commands
+from .tools.procedures import Operator, code, commands, inline_code
 
 SECTION = "Recovering a deleted pointer"
 ADVICE = f'"{SECTION}" in `zkfence docs s3`'
 NAME = "report-7"
-BASE = f"reports/.zkfence/{NAME}"
 
 
 class Drill:
-    def __init__(self, zk, s3, bucket, backup):
+    def __init__(self, zk, s3, bucket, backup, name):
         self.zk, self.s3, self.bucket, self.saved = zk, s3, bucket, backup / NAME
         self.store = S3Receiver(s3, bucket, prefix="reports", durability="asserted")
         self.lock = zkfence.FencedLock(zk, NAME)
-        self.operator = Operator({"my-bucket": bucket, "/backup": str(backup)})
+        self.base = f"reports/.zkfence/{quote(name, safe='')}"
+        names = {f"reports/.zkfence/{NAME}": self.base, f"'{NAME}'": f"'{name}'", f'("{NAME}"': f'("{name}"'}
+        self.operator = Operator({"my-bucket": bucket, "/backup": str(backup), **names})
+
+    def enable_versioning(self):
+        self.s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
 
     def put(self, key, data):
         self.s3.put_object(Bucket=self.bucket, Key=key.removeprefix(f"s3://{self.bucket}/"), Body=data)
 
     def delete_pointer(self):
-        self.s3.delete_object(Bucket=self.bucket, Key=f"{BASE}/pointer.json")
+        self.s3.delete_object(Bucket=self.bucket, Key=f"{self.base}/pointer.json")
 
-    def save(self):
+    def save(self, options=""):
         """Save the objects as the page describes, and return the names of the bodies in order."""
-        self.operator.run("\n".join(commands("s3.md", SECTION)[:2]))
+        copy, show, *_ = commands("s3.md", SECTION)
+        self.operator.run(f"{copy} {options}\n{show}")
         return sorted(path.name for path in (self.saved / "body").iterdir())
 
     def follow(self, heading, **variables):
-        self.operator.run("\n".join(commands("s3.md", heading)))
         program = self.operator.filled_in(code("s3.md", heading, "python"))
         exec(program, {"zkfence": zkfence, "zk": self.zk, "s3": self.s3, "store": self.store, **variables})
 
@@ -56,17 +61,23 @@ class Drill:
 
 
 @pytest.fixture
-def drill(zookeeper, zkfence_s3, bucket, tmp_path):
+def name():
+    return NAME
+
+
+@pytest.fixture
+def drill(zookeeper, zkfence_s3, bucket, tmp_path, name):
     with zkfence.connect(zookeeper, session_timeout=30) as zk, closing(zkfence_s3.client()) as s3:
-        yield Drill(zk, s3, bucket.removeprefix("s3://"), tmp_path)
+        yield Drill(zk, s3, bucket.removeprefix("s3://"), tmp_path, name)
 
 
 def test_removing_the_delete_markers_restores_mark_and_value(drill):
-    drill.s3.put_bucket_versioning(Bucket=drill.bucket, VersioningConfiguration={"Status": "Enabled"})
+    drill.enable_versioning()
     stale = drill.write_values()
     mark = drill.store.mark(NAME)
     drill.delete_pointer()
     drill.delete_pointer()
+    assert len(drill.save()) == 2
 
     drill.follow("Removing the delete marker")
 
@@ -74,16 +85,29 @@ def test_removing_the_delete_markers_restores_mark_and_value(drill):
     drill.audit_value(stale)
 
 
+def test_bodies_behind_a_page_of_delete_markers_are_saved(drill):
+    drill.enable_versioning()
+    drill.write_values()
+    for number in range(1010):
+        drill.s3.delete_object(Bucket=drill.bucket, Key=f"{drill.base}/body/-{number}")
+    [options] = inline_code("s3.md", "Versioning on SeaweedFS", "--s3-[^`]*")
+
+    assert len(drill.save(options)) == 2
+
+
 @pytest.mark.parametrize("error", [MarkCorrupt, Unfenced])
 def test_chosen_value_is_recovered(drill, error):
     if error is Unfenced:
         drill.put(f"reports/{NAME}", b"original")
     stale = drill.write_values()
-    drill.put(f"{BASE}/body/{drill.store.mark(NAME).token:019d}-{9:016d}-{0:016x}", b"uncommitted")
+    drill.put(f"{drill.base}/body/{drill.store.mark(NAME).token:019d}-{9:016d}-{0:016x}", b"uncommitted")
     drill.delete_pointer()
     with drill.lock as grant, pytest.raises(error) as raised:
         drill.store.claim(NAME, grant)
     assert ADVICE in str(raised.value).partition("adopt()")[0]
+    if error is Unfenced:
+        preview = f"zkfence receiver adopt s3://my-bucket/reports {NAME} --lock id/{NAME} --dry-run"
+        assert "outdated" in drill.operator.run(preview)
     *_, committed, uncommitted = drill.save()
 
     drill.follow("Recovering a single value", version=committed)
@@ -94,25 +118,35 @@ def test_chosen_value_is_recovered(drill, error):
         drill.follow("Recovering a single value", version=uncommitted)
 
 
-def test_dataset_is_recovered(drill):
-    names = ["city=New%20York/part-0", "part-1"]
+@pytest.mark.parametrize("versioned", [False, True])
+@pytest.mark.parametrize("name", [NAME, "team/report"])
+def test_dataset_is_recovered(drill, name, versioned):
+    if versioned:
+        drill.enable_versioning()
+    files = ["city=New%20York/part-0", "part-1"]
     for data in (b"older", b"newest"):
-        with drill.lock as grant, drill.store.claim_dataset(NAME, grant).stage() as stage:
+        with drill.lock as grant, drill.store.claim_dataset(name, grant).stage() as stage:
             stale = grant.delegate()
-            for name in names:
-                drill.put(f"{stage.path}/{name}", data)
+            for part in files:
+                drill.put(f"{stage.path}/{part}", data)
     drill.put(f"{stage.path}/straggler", b"uncommitted")
     drill.delete_pointer()
     with pytest.raises(MarkCorrupt, match=ADVICE):
-        drill.store.snapshot(NAME)
+        drill.store.snapshot(name)
+    heading, version = "Recovering a dataset", drill.save()[-1]
+    if name != NAME:  # its files are not saved yet, and this mistake must not destroy them
+        with pytest.raises(FileNotFoundError):
+            drill.follow(heading, version=version)
 
-    drill.follow("Recovering a dataset", version=drill.save()[-1])
+    drill.operator.run(code("s3.md", heading, "sh"))
+    for _ in range(2):
+        drill.follow(heading, version=version)
 
     with pytest.raises(StaleToken):
-        drill.store.claim_dataset(NAME, stale)
-    drill.store.sweep(NAME)
-    snapshot = drill.store.snapshot(NAME)
-    assert snapshot.files == [f"{snapshot.path}/{name}" for name in names]
+        drill.store.claim_dataset(name, stale)
+    drill.store.sweep(name)
+    snapshot = drill.store.snapshot(name)
+    assert snapshot.files == [f"{snapshot.path}/{part}" for part in files]
     for url in snapshot.files:
         with snapshot.open("rb", file=url) as file:
             assert file.read() == b"newest"
