@@ -35,8 +35,8 @@ class Drill:
 
     def save(self, options=""):
         """Save the objects as the page describes, and return the names of the bodies in order."""
-        copy, show, *_ = commands("s3.md", SECTION)
-        self.operator.run(f"{copy} {options}\n{show}")
+        copy, check, show, *_ = commands("s3.md", SECTION)
+        self.operator.run(f"{copy} {options}\n{check} {options}\n{show}")
         return sorted(path.name for path in (self.saved / "body").iterdir())
 
     def follow(self, heading, **variables):
