@@ -25,6 +25,7 @@ RELEASES: Final = {  # oldest first
     "0.5.2": "b469d21c",
     "0.5.3": "e053a2ec",
     "0.5.4": "626e2b25",
+    "0.5.5": "0eaec39d",
 }
 
 
