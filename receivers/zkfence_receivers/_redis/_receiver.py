@@ -209,6 +209,7 @@ class RedisHandle(Handle):
 
         The commands are sent when the block exits; an exception in the block discards them. Only the tokens of this
         handle and of those in ``also`` are checked, even if the commands change a key that another lock guards.
+        Inside the block, a read returns the pipeline instead of a value, so ``if pipe.exists(…)`` is always true.
 
         Two kinds of keys are forbidden: zkfence's own records, such as marks, and the ``<prefix>:{…}`` keys of any
         resource that is neither this one nor in ``also``. On a cluster, keys must also be in the resource's hash slot,

@@ -1,0 +1,37 @@
+"""A read inside a pipeline has no value until the block exits."""
+
+import asyncio
+
+import pytest
+import redis.asyncio
+
+from zkfence_receivers import RedisReceiver, aio
+from zkfence_receivers.conformance import Grant
+
+# iter() stands for loops, list() and unpacking, which would never end if this test failed.
+USES = {"loop": iter, "reversed": reversed, "in": lambda members: b"order-3" in members}
+
+
+@pytest.mark.parametrize("use", USES.values(), ids=USES)
+@pytest.mark.parametrize("mode", ["blocking", "asyncio"])
+def test_using_queued_read_as_collection_raises_and_discards_pipeline(server, mode, use):
+    def job(pipe):
+        assert pipe
+        pipe.set("shipped", 1)
+        use(pipe.smembers("paid"))
+
+    def run():
+        with RedisReceiver(client).claim("orders", Grant(7)).pipeline() as pipe:
+            job(pipe)
+
+    async def run_async():
+        async with redis.asyncio.from_url(server.url) as connection:
+            orders = await aio.RedisReceiver(connection).claim("orders", Grant(7))
+            async with orders.pipeline() as pipe:
+                job(pipe)
+
+    with server.client() as client:
+        client.flushall()
+        with pytest.raises(TypeError, match="read with a regular client"):
+            run() if mode == "blocking" else asyncio.run(run_async())
+        assert not client.exists("shipped")
