@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import pwd
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -85,6 +86,17 @@ def test_adopted_data_can_be_claimed_by_next_grant(receiver: FileReceiver, root:
     assert receiver.claim("r", stamp(OLD)).read() == b"old"
     again = run(*adopt, "--lock", LOCK, "--yes")
     assert (again.status, "already has a mark" in again.stderr) == (1, True)
+
+
+def test_adopt_works_under_uid_without_name(receiver, root, monkeypatch):
+    for variable in ("LOGNAME", "USER", "LNAME", "USERNAME"):
+        monkeypatch.delenv(variable, raising=False)
+    monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)  # an empty user database
+    (root / "r").write_bytes(b"old")
+
+    assert run("adopt", str(root), "r", "--lock", LOCK, "--yes").status == 0
+
+    assert receiver.claim("r", stamp(OLD)).read() == b"old"
 
 
 def test_adopt_accepts_stamp(receiver: FileReceiver, root: Path) -> None:
