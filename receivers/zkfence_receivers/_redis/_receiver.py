@@ -267,7 +267,7 @@ class RedisHandle(Handle):
             With ``also``, you get `OutcomeUnknown` again. Do not restart the job then, even after a `RetryableError`.
         """
         claims = self._claims.including(also)
-        request = self._scripts.prepare(claims, script, keys, args)
+        request = self._scripts.prepare(claims, script, keys, args, resent=retry is not None)
         sent = None if retry is None else stamps_to_resend(claims, retry)
         with claims.retrying(sent):
             claims.check()

@@ -144,7 +144,7 @@ class RedisHandle(Handle):
     ) -> Any:
         """Run a Lua script under the fence. See `zkfence_receivers.RedisHandle.run_script`."""
         claims = self._claims.including(also)
-        request = self._scripts.prepare(claims, script, keys, args)
+        request = self._scripts.prepare(claims, script, keys, args, resent=retry is not None)
         sent = None if retry is None else stamps_to_resend(claims, retry)
         with claims.retrying(sent):
             claims.check()

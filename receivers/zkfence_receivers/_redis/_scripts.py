@@ -31,7 +31,7 @@ class Scripts:
         self._nonce = secrets.token_bytes(16)
 
     def prepare(
-        self, claims: Claims, source: Source, keys: Iterable[object], args: Iterable[object]
+        self, claims: Claims, source: Source, keys: Iterable[object], args: Iterable[object], *, resent: bool
     ) -> Callable[[ResourceStamps], Change]:
         """Validate the arguments and return a function that builds the request from its stamps."""
         text = source.script if isinstance(source, Script | AsyncScript) else source
@@ -51,7 +51,17 @@ class Scripts:
 
         def request(stamps: ResourceStamps) -> Change:
             (resource, stamp), *also = stamps.items()
-            return Change(resource, Action.CHANGE, stamp, payload, True, tuple(names), script=script, also=tuple(also))
+            return Change(
+                resource,
+                Action.CHANGE,
+                stamp,
+                payload,
+                True,
+                tuple(names),
+                script=script,
+                also=tuple(also),
+                resent=resent,
+            )
 
         return request
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -68,7 +69,7 @@ class PipelineBase(Recorder):
                 "a pipeline without a request number, such as a delegate's, cannot be resent because it could be "
                 "applied twice. Read the keys to find out whether it was applied"
             )
-        return self._sent
+        return replace(self._sent, resent=True)
 
     def _store_results(self, reply: Reply) -> list[Any]:
         assert reply.data is not None
