@@ -85,6 +85,19 @@ def test_removing_the_delete_markers_restores_mark_and_value(drill):
     drill.audit_value(stale)
 
 
+def test_pointer_that_predates_versioning_is_recovered(drill):
+    stale = drill.write_values()
+    drill.enable_versioning()
+    drill.delete_pointer()
+    bodies = drill.save(" ".join(inline_code("s3.md", "Versioning on SeaweedFS", "--[^`]*")))
+    [newest] = set(bodies) - {path.stem for path in (drill.saved / "replaced").iterdir()}
+    assert (drill.saved / "body" / newest).read_bytes() == b"newest"
+
+    drill.follow("Removing the delete marker")
+
+    drill.audit_value(stale)
+
+
 def test_bodies_behind_a_page_of_delete_markers_are_saved(drill):
     drill.enable_versioning()
     drill.write_values()
@@ -104,8 +117,9 @@ def test_chosen_value_is_recovered(drill, error):
     drill.delete_pointer()
     with drill.lock as grant, pytest.raises(error) as raised:
         drill.store.claim(NAME, grant)
-    assert ADVICE in str(raised.value).partition("adopt()")[0]
+    assert ADVICE in str(raised.value)
     if error is Unfenced:
+        raised.match(r"If zkfence has never written it, [^.]* adopt\(\).* object store")
         preview = f"zkfence receiver adopt s3://my-bucket/reports {NAME} --lock id/{NAME} --dry-run"
         assert "outdated" in drill.operator.run(preview)
     *_, committed, uncommitted = drill.save()

@@ -168,6 +168,14 @@ def test_stale_cached_epoch_does_not_block_after_rollover(
     assert next_token(lock).epoch == first.epoch + 1
 
 
+def test_node_of_another_application_is_mentioned_before_deletion(lock, zk, zkfence_namespace):
+    zk.create(f"{zkfence_namespace}/locks/nightly", makepath=True)
+    with pytest.raises(NamespaceDamaged) as caught:
+        lock.acquire(timeout=10)
+    assert "another application" in str(caught.value).partition("delete")[0]
+    assert zk.get_children(zkfence_namespace) == ["locks"]
+
+
 def test_missing_locks_node_raises_until_recreated(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:

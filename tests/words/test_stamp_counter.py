@@ -136,6 +136,6 @@ def test_claim_with_stamp_continues_its_numbering_and_cannot_be_repeated() -> No
 @pytest.mark.parametrize("claimant", [7, Token(7), None, "7"])
 def test_claim_requires_grant_or_stamp(claimant: object) -> None:
     store = MemoryReceiver()
-    with pytest.raises(TypeError, match="Grant or a Stamp"):
+    with pytest.raises(TypeError, match=r"Grant or a Stamp.*with lock as grant"):
         store.claim("report", claimant)  # type: ignore[arg-type]
     assert store.mark("report") is None

@@ -77,7 +77,10 @@ class RedisReceiver(Receiver):
     ) -> None:
         if not isinstance(client, redis.Redis | RedisCluster):
             kind = f"{type(client).__module__}.{type(client).__qualname__}"
-            raise TypeError(f"client must be a redis.Redis or redis.cluster.RedisCluster, got {kind}")
+            raise TypeError(
+                f"client must be a redis.Redis or redis.cluster.RedisCluster, got {kind}. "
+                "For a URL, call RedisReceiver(redis.from_url(url, socket_timeout=5))"
+            )
         self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
         self._client = client

@@ -47,7 +47,10 @@ class RedisReceiver(Receiver):
     ) -> None:
         if not isinstance(client, redis.asyncio.Redis | RedisCluster):
             kind = f"{type(client).__module__}.{type(client).__qualname__}"
-            raise TypeError(f"client must be a redis.asyncio.Redis or redis.asyncio.RedisCluster, got {kind}")
+            raise TypeError(
+                f"client must be a redis.asyncio.Redis or redis.asyncio.RedisCluster, got {kind}. "
+                "For a URL, call RedisReceiver(redis.asyncio.from_url(url, socket_timeout=5))"
+            )
         self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
         self._client = client

@@ -255,10 +255,10 @@ class Unfenced(Refused):
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         return (
             f"{resource!r} has data without a matching mark: it predates zkfence, was written without the receiver, "
-            "or its mark was removed. In an object store, do not adopt a resource that zkfence has written before, "
-            'because that restores an outdated value: follow "Recovering a deleted pointer" in `zkfence docs s3`. '
-            "Otherwise, stop all unfenced writers, then call adopt(), or adopt_folder() for a directory. "
-            "If this is a file store that was copied without its extended attributes, run `zkfence receiver recover`"
+            "or its mark was removed. If zkfence has never written it, stop all unfenced writers, then call adopt(), "
+            "or adopt_folder() for a directory. Otherwise, see Unfenced in `zkfence docs errors`: a file store that "
+            "was copied without its extended attributes needs `zkfence receiver recover`, and in an object store, "
+            'adoption would restore an outdated value, so follow "Recovering a deleted pointer" in `zkfence docs s3`'
         )
 
 

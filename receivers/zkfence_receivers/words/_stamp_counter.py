@@ -211,5 +211,8 @@ def stamps_of(grant: Claimant | Stamp, resource: str) -> Stamps:
     if isinstance(grant, Stamp):
         grant = StampedClaimant(grant)
     elif not hasattr(grant, "stamps"):
-        raise TypeError(f"a claim requires a Grant or a Stamp, got {type(grant).__name__} {grant!r}")
+        raise TypeError(
+            f"a claim requires a Grant or a Stamp, got {type(grant).__name__} {grant!r}. "
+            "Acquire the lock and pass its grant, as in `with lock as grant: store.claim(resource, grant)`"
+        )
     return grant.stamps(resource)

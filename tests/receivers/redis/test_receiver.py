@@ -167,7 +167,7 @@ def test_write_accepts_bytes_like_and_rejects_str(store: RedisReceiver) -> None:
 
 @pytest.mark.parametrize("client", [redis.asyncio.Redis(), "redis://localhost", None])
 def test_requires_sync_client(client: Any) -> None:
-    with pytest.raises(TypeError, match=r"redis\.Redis"):
+    with pytest.raises(TypeError, match=r"redis\.Redis.*\(redis\.from_url"):
         RedisReceiver(client)
 
 

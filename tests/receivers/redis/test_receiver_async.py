@@ -402,5 +402,5 @@ def test_requests_follow_sentinel_failover(sentinel_setup: LocalRedisSentinel) -
 
 @pytest.mark.parametrize("client", [redis.Redis(), "redis://localhost", None])
 def test_requires_async_client(client: Any) -> None:
-    with pytest.raises(TypeError, match=r"redis\.asyncio\.Redis"):
+    with pytest.raises(TypeError, match=r"redis\.asyncio\.Redis.*\(redis\.asyncio\.from_url"):
         RedisReceiver(client)

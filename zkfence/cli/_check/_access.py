@@ -20,6 +20,7 @@ from ..._session._inherited_acl import inheritable, masked, permissions_of
 from ..._session._session import Session
 from ._finding import Finding, Status
 
+_BEFORE_SET_ACL: Final = 'Give all workers credentials first (see "Open namespaces" in `zkfence docs security`)'
 _EXAMPLES: Final = 3
 _MAX_NODES: Final = 500  # so that a readiness probe stays cheap in a namespace of any size
 
@@ -90,7 +91,7 @@ class _Scan:
                 "access",
                 Status.WARNING,
                 f"any client can break locks: world:anyone may {', '.join(self._world_permissions)} in {namespace}",
-                f"Run `setAcl -R {namespace} ACL` in zkCli.sh; create namespaces with acl=: `zkfence docs security`",
+                f"{_BEFORE_SET_ACL}. Then pass them the ACL with acl=, and run `setAcl -R {namespace} ACL` in zkCli.sh",
             )
         if self._too_open:
             count = f"{'' if self._is_complete and not self._unlisted else 'at least '}{len(self._too_open)}"
@@ -98,8 +99,9 @@ class _Scan:
                 "access",
                 Status.WARNING,
                 f"nodes more open than {namespace}: {count}, including {', '.join(self._too_open[:_EXAMPLES])}",
-                f"As an administrator, run `setAcl -R {namespace} {_format_acl(self._expected)}` in zkCli.sh (`getAcl "
-                f"{namespace}` shows the hashes). If they reappear, pass that ACL to the workers with acl= or --acl",
+                f"{_BEFORE_SET_ACL}. Then, as an administrator, run `setAcl -R {namespace} "
+                f"{_format_acl(self._expected)}` in zkCli.sh (`getAcl {namespace}` shows the hashes). If such nodes "
+                "reappear, pass that ACL to the workers with acl= or --acl",
             )
         if self._denied:
             found = f"not all ACLs were checked: this client has no READ permission on {self._denied[0]}"

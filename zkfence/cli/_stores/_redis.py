@@ -41,9 +41,12 @@ def deploy(
 ) -> None:
     """Load the function library into a server (Redis 7, Valkey) or every master of a cluster.
 
-    Python receivers load it automatically. Use this command if workers lack the permission or are written in another
-    language. An older revision is replaced, a newer one is kept. The output of --print can be piped to `redis-cli -x
-    FUNCTION LOAD REPLACE`.
+    Python workers normally do not need this: they load the library, or fall back to EVAL if they may not. Use it for
+    clients in other languages, for workers that may neither load functions nor run EVAL, and after an upgrade if the
+    server has an older library that the workers may not replace.
+
+    An older revision is replaced, a newer one is kept. The output of --print can be piped to `redis-cli -x FUNCTION
+    LOAD REPLACE`.
 
     Exit status: 0 on success, 1 if the library cannot be loaded, 2 for invalid arguments.
     """
@@ -115,7 +118,7 @@ def _format_survey(survey: ServerReport) -> str:
 
     info = survey.info
     version = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version", "?")
-    library = {None: "unavailable (scripts are used)", 0: "loaded on first use"}.get(
+    library = {None: "unavailable (scripts are used)", 0: "loaded on first use if permitted"}.get(
         survey.library, f"revision {survey.library}"
     )
     return f"version {version}, {mode(info)}, {info.get('role', '?')}, functions: {library}"
