@@ -61,6 +61,7 @@ NAVIGATION = {
     ],
     "Services": ["gateway", "endpoints", "outbox", "redis-protocol", "sql-protocol"],
     "Operations": [
+        "production",
         "configuration",
         "deploy",
         "errors",
