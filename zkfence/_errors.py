@@ -175,9 +175,9 @@ class NamespaceDamaged(LockError):
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(
             f"{path}: {reason}. If the namespace's node belongs to another application, leave it alone, and set the "
-            "namespace to a path that nothing else uses. If it is zkfence's and was partly deleted, delete the rest of "
-            "it. Otherwise restore the node from a backup, or use another namespace with new resources. Nothing was "
-            "changed, because recreating the node could reissue old tokens"
+            "namespace to a path that nothing else uses. If zkfence's own namespace was partly deleted, delete the "
+            "rest of it. Otherwise restore the node from a backup, or use another namespace with new resources. "
+            "Nothing was changed, because recreating the node could reissue old tokens"
         )
         self.path = path
         self.reason = reason

@@ -1,8 +1,8 @@
 """Drills of docs/redis.md: preparing a Redis that already has another application's data."""
 
 import os
+import resource
 import shutil
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -36,6 +36,7 @@ class Site:
             "redis://new.example": server.url,
         }
         addresses |= dict.fromkeys(["-h redis.example", "-h new.example"], f"-h {server.host} -p {server.port}")
+        addresses["sleep 1"] = "sleep 0.1"
         if executable:
             addresses["redis-check-rdb"] = executable.removesuffix("server") + "check-rdb"
         self.run = Operator(addresses).run
@@ -89,31 +90,24 @@ def test_master_and_replica_keep_every_key_through_restart(cleanup, executable, 
     for site in (replica, master):
         assert site.has_orders()
         assert site.client.get("visits") == "8"
-        assert "order:19999" in (site.backup / "before-aof.rdb").read_text("latin-1")
+        [backup] = site.backup.iterdir()
+        assert b"order:19999" in backup.read_bytes()
     master.run(check)
 
 
-def test_wait_outlasts_slow_and_failed_rewrite(master):
-    master.client.config_set("rdb-key-save-delay", 10_000)  # microseconds per key, so the rewrite cannot finish
-    master.run(TURN_ON)
-    pid = master.client.info()["process_id"]
+@pytest.mark.parametrize("rewrite", ["not started", "running", "failed"])
+def test_wait_continues_until_rewrite_has_succeeded(master, rewrite):
+    if rewrite == "running":
+        master.client.config_set("rdb-key-save-delay", 100_000)  # microseconds per key
+        master.run(TURN_ON)
+    elif rewrite == "failed":
+        pid = master.client.info()["process_id"]
+        resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, (100_000, 100_000))  # stands in for a full disk
+        master.run(TURN_ON)
+        eventually(lambda: master.client.info()["aof_rewrites_consecutive_failures"] >= 3, "Redis delays its retries")
 
-    def has_polled_twice():
-        # Each poll is a new connection.
-        return waiting.done() or master.client.info()["total_connections_received"] >= connections + 2
-
-    connections = master.client.info()["total_connections_received"]
-    with ThreadPoolExecutor() as pool:
-        waiting = pool.submit(master.run, WAIT)
-        eventually(has_polled_twice, "the loop has seen the running rewrite")
-        assert not waiting.done()
-        master.client.config_set("rdb-key-save-delay", 0)
-        master.run(f"kill -KILL $(ps -o pid= --ppid {pid})")  # as the OOM killer would; Redis then retries
-        waiting.result()
-    master.run(SAVE)
-
-    master.crash_and_restart()
-    assert master.has_orders()
+    master.run(WAIT.replace("sleep 1", "exit 7"), status=7)
 
 
 def test_server_that_restarted_empty_is_recovered_from_its_snapshot(master):
