@@ -91,7 +91,8 @@ class _Scan:
                 "access",
                 Status.WARNING,
                 f"any client can break locks: world:anyone may {', '.join(self._world_permissions)} in {namespace}",
-                f"{_BEFORE_SET_ACL}. Then pass them the ACL with acl=, and run `setAcl -R {namespace} ACL` in zkCli.sh",
+                f"{_BEFORE_SET_ACL}. Then pass them the ACL with acl=. In zkCli.sh, log in as its administrator with "
+                f"`addauth`, and run `setAcl -R {namespace} ACL`",
             )
         if self._too_open:
             count = f"{'' if self._is_complete and not self._unlisted else 'at least '}{len(self._too_open)}"
