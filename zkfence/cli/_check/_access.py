@@ -91,7 +91,7 @@ class _Scan:
                 "access",
                 Status.WARNING,
                 f"any client can break locks: world:anyone may {', '.join(self._world_permissions)} in {namespace}",
-                f"{_BEFORE_SET_ACL}. Then pass them the ACL with acl=. In zkCli.sh, log in as its administrator with "
+                f"{_BEFORE_SET_ACL}. Then pass them the ACL with acl=. In zkCli.sh, log in as an administrator with "
                 f"`addauth`, and run `setAcl -R {namespace} ACL`",
             )
         if self._too_open:
