@@ -13,7 +13,7 @@ from tests.tools.waiting import eventually
 from zkfence import FencedLock, Token
 from zkfence._core import _shared_epoch
 
-from .tools.baselines import RELEASES, environment_for, since
+from .tools.baselines import environment_for, since, workers_since
 
 ZKFENCE = [sys.executable, "-P", "-c", "import sys; from zkfence.cli import main; sys.exit(main())"]
 WORKER = """
@@ -51,7 +51,7 @@ class Release:
         subprocess.run([*self.zkfence, *words, "--zk", self._hosts, "--namespace", namespace], check=True, timeout=120)
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=workers_since("0.1.0"))
 def old(request, old_sources, zkfence_ensemble):
     release = Release(request.param, old_sources(request.param), zkfence_ensemble.hosts)
     with release.worker:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from .tools.baselines import TOP, environment_for, since
+from .tools.baselines import TOP, environment_for, workers_since
 
 PROGRAM = """
 import sys, uuid
@@ -18,7 +18,7 @@ with open_receiver(f"{sys.argv[1]}?prefix={uuid.uuid4().hex}") as store:
 """
 
 
-@pytest.mark.parametrize("release", since("0.5.1"))
+@pytest.mark.parametrize("release", workers_since("0.5.1"))
 def test_script_call_has_the_same_digest(old_sources, zkfence_redis, release):
     command = [sys.executable, "-c", PROGRAM, zkfence_redis.url]
     old, new = (

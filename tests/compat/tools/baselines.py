@@ -26,13 +26,23 @@ RELEASES: Final = {  # oldest first
     "0.5.3": "e053a2ec",
     "0.5.4": "626e2b25",
     "0.5.5": "0eaec39d",
+    "0.5.6": "f66142bb",
 }
+# These changed no stored format, Lua code, SQL routine or protocol, so their workers behave like their predecessor's.
+_SAME_PROTOCOLS: Final = {"0.5.2", "0.5.3", "0.5.4", "0.5.5", "0.5.6"}
 
 
 def since(release: str) -> list[str]:
     """Return the names of this baseline and all later ones."""
     names = list(RELEASES)
     return names[names.index(release) :]
+
+
+def workers_since(release: str) -> list[Any]:
+    """Like `since`, as parameters of a test that runs old workers. Only `make long` runs the redundant ones."""
+    names = since(release)
+    redundant = _SAME_PROTOCOLS.intersection(names[1:-1])
+    return [pytest.param(name, marks=[pytest.mark.long] if name in redundant else []) for name in names]
 
 
 def inherited(path: Path) -> Path | None:

@@ -8,6 +8,7 @@ Add the release and its commit to `baselines.RELEASES`, then run this on the pac
 
 Only what differs from the earlier baselines is stored. To record a new format, first add a sample of it to a writer.
 Add programs for the features that are new in the release to ``VERSION/programs``, and run them in `test_programs`.
+If the release changed no format or protocol, also add it to `baselines._SAME_PROTOCOLS`.
 """
 
 from __future__ import annotations
