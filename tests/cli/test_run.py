@@ -144,6 +144,43 @@ def test_invalid_invocation_fails_before_connecting(arguments: list[str], status
     assert message in result.stderr
 
 
+@pytest.mark.parametrize(
+    ("arguments", "names"),
+    [
+        ("a JOB --timeout 300", "--timeout"),
+        ("a JOB --info=secret --no-wait x --info secret", "--info, --no-wait"),
+        ("--info x a --temporary JOB --no-zk-tls", "--no-zk-tls"),
+        ("a JOB --info --restart", "--info"),
+        ("a JOB --no-wait -- --timeout 300", "--no-wait"),
+        ("a JOB -h -- x", "-h"),
+        ("- JOB - --no-wait", "--no-wait"),
+        ("a JOB words lock", None),
+        ("--info JOB a --timeout 300 --temporary JOB", None),
+        ("--misspelt x a --no-wait JOB", None),
+        ("a -- JOB --timeout 300", None),
+        ("a JOB -- --timeout 300", None),
+        ("a --help", None),
+    ],
+)
+def test_warning_names_only_options_taken_from_command(arguments: str, names: str | None) -> None:
+    errors = CliRunner(env={"ZKFENCE_ZK": "zk1:2181"}).invoke(app, ["run", *arguments.split()]).stderr
+    assert re.findall("warning: zkfence takes (.*) for itself", errors) == ([names] if names else [])
+    assert "secret" not in errors
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("redirection", ["", "2>&-", "2>/dev/full"])
+def test_option_after_command_still_applies_to_zkfence(zkfence_ensemble: LocalEnsemble, redirection: str) -> None:
+    script = f'"$0" run late-option echo a --zk {zkfence_ensemble.hosts} b {redirection}'
+    done = subprocess.run(["sh", "-c", script, ZKFENCE], capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert (done.returncode, done.stdout) == (0, "a b\n")
+    assert done.stderr.count("takes --zk for") == (0 if redirection else 1)
+
+
+def test_usage_shows_separator() -> None:
+    assert re.match(r"Usage: .*LOCK\W? -- \W?COMMAND", CliRunner().invoke(app, ["run", "--help"]).stdout)
+
+
 @pytest.mark.slow
 def test_missing_chroot_stops_restart_loop(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with running(zkfence_ensemble.hosts + zkfence_namespace, "a", "--restart", command=("true",)) as run:
