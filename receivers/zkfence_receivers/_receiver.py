@@ -221,6 +221,9 @@ class Receiver(ABC):
         data = self.perform(request).data
         return None if data is None else io.BytesIO(data)
 
+    def _sweep_if_full(self, resource: str, error: Exception) -> None:  # noqa: B027  # only file stores need it
+        """Remove expired versions if ``error`` reports a lack of space, so that the next attempt can succeed."""
+
     def _raise_if_stale(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # overriding is optional
         """Raise early if the commit would be rejected. Stores in which staging is expensive override this."""
 
@@ -347,7 +350,9 @@ class Handle:
         try:
             try:
                 yield staged
-            except (OSError, StoreFailed):  # a successor's sweep may have removed the staged data
+            except (OSError, StoreFailed) as error:
+                self._receiver._sweep_if_full(self.resource, error)
+                # A successor's sweep may have removed the staged data.
                 self._receiver._raise_if_stale(self.resource, stamp)
                 raise
             may_be_published = True

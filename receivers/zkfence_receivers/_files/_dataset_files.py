@@ -25,7 +25,7 @@ class DatasetFiles(ResourceState):
     """A dataset on disk. A version is committed by replacing the sidecar, which holds the mark and the version's name.
 
     The symbolic link ``ROOT/NAME`` is switched afterwards, by the same request or by recovery. Until then it points to
-    the previous version, which cannot be swept because a sweep runs recovery first.
+    the previous version, which cannot be swept because a sweep must complete that recovery first.
     """
 
     def __init__(self, root: Root, resource: str) -> None:

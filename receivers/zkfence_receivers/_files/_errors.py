@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -31,6 +32,13 @@ def after_commit() -> Iterator[None]:
 
 
 FAILURES: Final = (OSError, InDoubt)
+
+
+def is_out_of_space(error: BaseException) -> bool:
+    """Return whether a full disk or an exhausted quota caused the error."""
+    if isinstance(error, OSError):
+        return error.errno in (errno.ENOSPC, errno.EDQUOT)
+    return error.__cause__ is not None and is_out_of_space(error.__cause__)
 
 
 def translate(resource: str, error: OSError | InDoubt) -> ReceiverError:

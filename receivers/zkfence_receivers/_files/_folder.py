@@ -26,7 +26,7 @@ from ._folder_files import Changes, FolderFiles, component_of, decode_changes, e
 from ._lock import HeldLock, Locks
 from ._names import FileNames
 from ._recovery import current_state
-from ._root import Root
+from ._root import Root, check_unencoded
 from ._state import ResourceState
 
 
@@ -173,7 +173,7 @@ class FolderReceiver(Receiver):
 def _check_existing_files(files: FolderFiles, root: Root, request: Request) -> None:
     """Raise `StoreFailed` if the receiver would overlook existing files because of their names or types."""
     if not files.is_foreign:
-        root.check_unencoded(request.resource)
+        check_unencoded(root.data, request.resource)
     invalid = files.unsupported_entries() if request.action is Action.ADOPT else []
     if invalid:
         raise StoreFailed(

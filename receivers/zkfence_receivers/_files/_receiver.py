@@ -38,12 +38,12 @@ from ..words import (
 from . import _read_only
 from ._dataset_files import DatasetFiles, read_dataset
 from ._directory import PRIVATE_FILE
-from ._errors import FAILURES, InDoubt, OtherForm, translate, translated
+from ._errors import FAILURES, InDoubt, OtherForm, is_out_of_space, translate, translated
 from ._folder import Folder, FolderReceiver
 from ._lock import HeldLock, Locks
 from ._names import FileNames
 from ._recovery import FILES, current_state, kind_of, state_of
-from ._root import Root
+from ._root import Root, check_unencoded
 from ._staged import FileDataset, FileStream
 from ._state import DataStatus, ResourceFiles, ResourceState
 from ._versions import FileVersions, open_version, pin, pin_name, resource_at, stems_with, versions_path
@@ -231,7 +231,7 @@ class FileReceiver(VersionedReceiver):
     def _admit_request(self, files: ResourceFiles, request: Request) -> Decision:
         existed = files.data is not DataStatus.ABSENT
         if files.mark is None and not existed:
-            files._root.check_unencoded(request.resource)
+            check_unencoded(files._root.data, request.resource)
         before = files.mark if files.orphaned_at is None else _mark_of_orphan(files, request)
         decision = request.judge(before, data_present=existed)
         if files.data is DataStatus.FOREIGN and request.action is not Action.ADOPT:
@@ -309,7 +309,25 @@ class FileReceiver(VersionedReceiver):
             status = self._root.data.status(names.data)
             return files.mark, "" if status is None else pin_name(resource, status)
 
-        return FileVersions(self._root, resource, lambda: self._inspect(resource, current) or (None, ""))
+        def read_current() -> tuple[Mark | None, str]:
+            try:
+                return self._inspect(resource, current) or (None, "")
+            except StoreFailed as error:
+                if not is_out_of_space(error):
+                    raise
+                # Recovery rewrites files, so it may need the space that this sweep would free. Sweeping first is safe,
+                # unless a dataset's link still points to the previous version, whose retention has not started.
+                with translated(resource), self._locks.hold(FileNames.of(resource).lock, resource):
+                    files = state_of(self._root, resource)
+                    if isinstance(files, DatasetFiles) and files.needs_recovery:
+                        raise
+                    return current(files)
+
+        return FileVersions(self._root, resource, read_current)
+
+    def _sweep_if_full(self, resource: str, error: Exception) -> None:
+        if is_out_of_space(error):  # ignore any postponement: under a quota, the disk does not appear to be full
+            self._try_sweep(resource, staged=True, force=True)
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource

@@ -109,23 +109,24 @@ class Root:
                 "or replace it, and restart them afterwards",
             )
 
-    def check_unencoded(self, resource: str) -> None:
-        """Raise `StoreFailed` if existing data is stored under the unencoded name, where it would be overlooked."""
-        encoded, parts = FileNames.of(resource).data, resource.split("/")
-        if encoded == resource or parts[0] == META or not {"", ".", ".."}.isdisjoint(parts):
-            return
-        if not _exists(self.data, resource) or _exists(self.meta, FileNames.with_stem(parts[0]).mark):
-            return  # the path does not exist, or belongs to another resource or folder
-        raise StoreFailed(
-            resource,
-            f"{resource!r}: {self.data.path} contains a file with this name, but the receiver expects the encoded "
-            f"name {encoded!r}. Rename the file and adopt() it, or move it out of the store. Nothing was changed",
-        )
-
     def close(self) -> None:
         self.locks.close()
         self.data.close()
         self.meta.close()
+
+
+def check_unencoded(data: Directory, resource: str) -> None:
+    """Raise `StoreFailed` if existing data is stored under the unencoded name, where it would be overlooked."""
+    encoded, parts = FileNames.of(resource).data, resource.split("/")
+    if encoded == resource or parts[0] == META or not {"", ".", ".."}.isdisjoint(parts):
+        return
+    if not _exists(data, resource) or _exists(data, f"{META}/{FileNames.with_stem(parts[0]).mark}"):
+        return  # the path does not exist, or belongs to another resource or folder
+    raise StoreFailed(
+        resource,
+        f"{resource!r}: {data.path} contains a file with this name, but the receiver expects the encoded "
+        f"name {encoded!r}. Rename the file and adopt() it, or move it out of the store. Nothing was changed",
+    )
 
 
 @contextmanager
