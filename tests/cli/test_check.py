@@ -108,6 +108,8 @@ def test_check_fails_for_missing_chroot_but_not_missing_namespace(
     zkfence_zk.create(zkfence_namespace)
     report = check("--zk", hosts)
     assert (report.status, "will be created" in report.describe("namespace")) == (0, True)
+    report = check("--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace)
+    assert (report.status, "exists, and will be initialized" in report.describe("namespace")) == (0, True)
     assert zkfence_zk.get_children(zkfence_namespace) == []
 
 

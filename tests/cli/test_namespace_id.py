@@ -26,5 +26,5 @@ def test_missing_namespace_fails_and_is_not_created(zkfence_ensemble, zkfence_zk
     result = namespace_id(zkfence_ensemble, f"{zkfence_namespace}/typo")
 
     assert (result.exit_code, result.stdout) == (1, "")
-    assert "does not exist" in result.stderr
+    assert "does not exist or has no id yet" in result.stderr
     assert zkfence_zk.exists(f"{zkfence_namespace}/typo") is None

@@ -88,6 +88,23 @@ def test_adopted_data_can_be_claimed_by_next_grant(receiver: FileReceiver, root:
     assert (again.status, "already has a mark" in again.stderr) == (1, True)
 
 
+@pytest.mark.parametrize("is_store", [False, True])
+@pytest.mark.parametrize(("name", "encoded"), [("Q3 summary.csv", "Q3%20summary.csv"), ("eu/sales", "eu%2Fsales")])
+def test_adopt_shows_encoded_name_of_existing_file(root: Path, is_store: bool, name: str, encoded: str) -> None:
+    (root / name).parent.mkdir(parents=True)
+    if is_store:
+        FileReceiver(root).close()
+    adopt = ["adopt", str(root), name, "--lock", LOCK, "--yes"]
+    (root / name).write_bytes(b"old")
+
+    rejected = run(*adopt)
+
+    assert (rejected.status, f"{encoded!r}. Rename the file" in rejected.stderr) == (1, True)
+    assert (root / ".zkfence").exists() == is_store
+    (root / name).rename(root / encoded)
+    assert run(*adopt).status == 0
+
+
 def test_adopt_works_under_uid_without_name(receiver, root, monkeypatch):
     for variable in ("LOGNAME", "USER", "LNAME", "USERNAME"):
         monkeypatch.delenv(variable, raising=False)

@@ -94,7 +94,7 @@ def show_id(config: Config) -> None:
     with zookeeper(config) as client:
         found = read_namespace_id(client, config.namespace)
     if found is None:
-        fail(f"Namespace {config.namespace} does not exist. Check --namespace, or acquire any lock to create it.")
+        fail(f"Namespace {config.namespace} does not exist or has no id yet. Check --namespace, or acquire any lock.")
     typer.echo(found)
 
 
@@ -126,7 +126,7 @@ class _RepairCommand:
     def _show_plan(self, planned: Repair) -> None:
         self._echo(f"ZooKeeper {self._config.hosts}, namespace {planned.namespace}")
         if planned.former_id is None:
-            self._echo(f"  id         the namespace will be created with id {planned.namespace_id}")
+            self._echo(f"  id         the namespace will be initialized with id {planned.namespace_id}")
         elif planned.former_id == planned.namespace_id:
             self._echo(f"  id         {planned.namespace_id}")
         else:

@@ -205,7 +205,7 @@ def test_replica_timeout_raises_outcome_unknown(executable: str) -> None:
         short_timeout, again = (RedisReceiver(each, replicas=1, replicas_timeout=0.05) for each in (client, elsewhere))
         other.pause()
         try:
-            with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas") as caught:
+            with pytest.raises(OutcomeUnknown, match=r"only 0 of 1 replicas.*running and connected") as caught:
                 short_timeout.apply_stamped("r", b"two", stamp(7, op=3))
             # A retry on another connection must also wait, because the write is still not replicated.
             with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas"):

@@ -73,7 +73,8 @@ def check_as_worker(
                 parent = driver.run(with_acl(acl, _check_permissions(layout, chroot, exists=situation is not None)))
                 (locks,) = driver.run(read(Exists(layout.locks)))
             if situation is None:
-                yield Finding("namespace", Status.OK, f"{layout.namespace} will be created by the first lock")
+                state = "exists, and will be initialized" if parent == layout.namespace else "will be created"
+                yield Finding("namespace", Status.OK, f"{layout.namespace} {state} by the first lock")
             else:
                 found = f"{layout.namespace}, id {situation.identity.id}, {situation.issued} epochs used"
                 yield Finding("namespace", Status.OK, found)

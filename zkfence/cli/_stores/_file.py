@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -81,6 +81,12 @@ class FileStore(StoreAdapter):
     def _has_no_marks(self, receiver: Any) -> bool:
         with os.scandir(receiver._root.meta.path) as entries:
             return all(each.name.startswith(("+", RESOURCE)) or not each.name.endswith(".mark") for each in entries)
+
+    def check_unencoded(self, resource: str) -> None:
+        from zkfence_receivers._files import _directory, _root
+
+        with closing(_directory.Directory.open(str(self._directory.resolve()))) as data:
+            _root.check_unencoded(data, resource)
 
     def describe_data(self, resource: str) -> str | None:
         path = self._directory / encode_component(resource)

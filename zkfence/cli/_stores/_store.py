@@ -136,6 +136,9 @@ class StoreAdapter(ABC):
         """Return whether a cheap query shows that the store has no marks, other than those of health checks."""
         return False
 
+    def check_unencoded(self, resource: str) -> None:  # noqa: B027  # object stores check this in `Receiver.size`
+        """Raise `StoreFailed`, as a claim would, if data exists under the resource's unencoded name."""
+
     def describe_data(self, resource: str) -> str | None:
         """Describe the resource's data if the receiver cannot report its size, or return ``None``."""
         return None
