@@ -69,6 +69,8 @@ def test_unsafe_setting_is_rejected_with_fix_in_message(client: redis.Redis, set
         assert f"CONFIG SET {setting} {SAFE[setting]}" in message
         assert f"`{setting} {SAFE[setting]}` to redis.conf" in message
         assert ("erases all existing keys" in message) == (setting == "appendonly")
+        assert ("free disk space" in message) == (setting == "appendonly")
+        assert ("Only after the append-only file has been written" in message) == (setting == "appendfsync")
         assert [name for name in SAFE if f"{name} is" in message] == [setting]
     assert client.dbsize() == 0
     client.config_set(setting, SAFE[setting])
