@@ -11,6 +11,7 @@ import pytest
 
 from zkfence.testing import LocalEnsemble
 
+from ..receivers.redis.tools.wire import valkey
 from ..tools.fresh_servers import postgres as postgres
 from ..tools.fresh_servers import zookeeper as zookeeper
 
@@ -54,6 +55,11 @@ def open_bank(zookeeper: str, cleanup: ExitStack) -> Callable[[Ledger], Bank]:
         return bank
 
     return open_bank
+
+
+@pytest.fixture(params=["redis", "valkey"])
+def executable(request):
+    return valkey() if request.param == "valkey" else os.environ.get("ZKFENCE_REDIS_SERVER")
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 import zkfence
 from zkfence_receivers import MarkCorrupt, S3Receiver, StaleToken, Unfenced
 
-from .tools.procedures import Operator, code, commands, inline_code
+from .tools.procedures import Operator, code_blocks, inline_code
 
 SECTION = "Recovering a deleted pointer"
 ADVICE = f'"{SECTION}" in `zkfence docs s3`'
@@ -35,12 +35,12 @@ class Drill:
 
     def save(self, options=""):
         """Save the objects as the page describes, and return the names of the bodies in order."""
-        copy, check, show, *_ = commands("s3.md", SECTION)
-        self.operator.run(f"{copy} {options}\n{check} {options}\n{show}")
+        save, _ = code_blocks("s3.md", SECTION)
+        self.operator.run(save.replace(" &&", f" {options} &&"))
         return sorted(path.name for path in (self.saved / "body").iterdir())
 
     def follow(self, heading, **variables):
-        program = self.operator.filled_in(code("s3.md", heading, "python"))
+        program = self.operator.filled_in(*code_blocks("s3.md", heading, "python"))
         exec(program, {"zkfence": zkfence, "zk": self.zk, "s3": self.s3, "store": self.store, **variables})
 
     def write_values(self):
@@ -152,7 +152,7 @@ def test_dataset_is_recovered(drill, name, versioned):
         with pytest.raises(FileNotFoundError):
             drill.follow(heading, version=version)
 
-    drill.operator.run(code("s3.md", heading, "sh"))
+    drill.operator.run(*code_blocks("s3.md", heading, "sh"))
     for _ in range(2):
         drill.follow(heading, version=version)
 

@@ -6,13 +6,13 @@ import re
 
 from tests.tools.counters import age_namespace
 
-from .tools.procedures import commands, run
+from .tools.procedures import code_blocks, run
 
 HALF = 2**31
 
 
 def test_transfers_continue_past_half_of_the_epochs(bank, ensemble):
-    (check,) = commands("maintenance.md", "Upgrading ZooKeeper")
+    (check,) = code_blocks("maintenance.md", "Upgrading ZooKeeper")
     bank.start()
     bank.wait_for_progress()
     bank.stop()

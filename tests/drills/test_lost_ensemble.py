@@ -14,20 +14,20 @@ from zkfence_receivers import MySQLReceiver, PostgresReceiver, SqliteReceiver, S
 from zkfence_receivers.words import MAX_TOKEN
 
 from .tools.ledgers import ACCOUNTS
-from .tools.procedures import Operator, commands, run
+from .tools.procedures import Operator, code_blocks, run
 
 BUSY, DORMANT = ACCOUNTS[:-8], ACCOUNTS[-8:]
 PAUSED = DORMANT[4]
 
 
 def overestimated_token(dsn: str) -> str:
-    query, *_ = commands("repair.md", "Before you repair")
+    query, *_ = code_blocks("repair.md", "Before you repair")
     return Operator({"host=db.example dbname=shop": dsn}).run(query).removeprefix("--above ")
 
 
 @pytest.mark.parametrize("kind", ["psql", "mysql", "sqlite3"])
 def test_query_prints_argument_above_marks_and_open_floors(request, tmp_path, kind):
-    (query,) = (each for each in commands("repair.md", "Before you repair") if each.startswith(kind))
+    (query,) = (each for each in code_blocks("repair.md", "Before you repair") if each.startswith(kind))
     if kind == "psql":
         address = {"host=db.example dbname=shop": (url := request.getfixturevalue("postgres"))}
         (store := PostgresReceiver(url)).migrate()
@@ -52,7 +52,7 @@ def test_query_prints_argument_above_marks_and_open_floors(request, tmp_path, ki
 
 
 def test_all_accounts_recover_after_late_adoption(bank, ensemble):
-    adopt, retire, _ = commands("repair.md", "ZooKeeper was rebuilt")
+    adopt, retire, _ = code_blocks("repair.md", "ZooKeeper was rebuilt")
     (node,) = ensemble.nodes
     bank.start()
     bank.wait_for_progress()

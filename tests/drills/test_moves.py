@@ -11,7 +11,7 @@ from zkfence_receivers import UnsafeStore
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.bank import UNAVAILABLE
-from .tools.procedures import commands
+from .tools.procedures import code_blocks
 from .tools.sites import MySQLSite, PostgresSite
 
 
@@ -50,8 +50,8 @@ def mysql_site(cleanup):
     ids=["postgres", "mysql"],
 )
 def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name, driver):
-    freeze, thaw = commands("maintenance.md", f"Freezing {name}")
-    check_both, copy, check_new = commands("maintenance.md", f"Moving {name} data")
+    freeze, thaw = code_blocks("maintenance.md", f"Freezing {name}")
+    check_both, *copy = code_blocks("maintenance.md", f"Moving {name} data")
     site = request.getfixturevalue(f"{kind}_site")
     run = site.operator.run
     bank = open_bank(site.db)
@@ -67,8 +67,8 @@ def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name
         bank.wait_for_recovery()
 
         run(freeze)
-        run(copy)
-        run(check_new)
+        for block in copy:
+            run(block.replace("TABLE", "accounts"))
         bank.replay(site.new)  # before a retirement can raise the floor again
         site.move_address()
         bank.wait_for_recovery()
@@ -77,27 +77,24 @@ def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name
 
 
 def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
-    freeze, _ = commands("maintenance.md", "Freezing PostgreSQL")
-    check_both, *_ = commands("maintenance.md", "Moving PostgreSQL data")
-    publish, subscribe, uncopied, position, is_confirmed, *finish = commands(
-        "maintenance.md", "Move by logical replication"
-    )
+    freeze, _ = code_blocks("maintenance.md", "Freezing PostgreSQL")
+    check_both, *_ = code_blocks("maintenance.md", "Moving PostgreSQL data")
+    subscribe, uncopied, position, is_confirmed, finish = code_blocks("maintenance.md", "Move by logical replication")
     site, run = postgres_site, postgres_site.operator.run
     bank = open_bank(site.db)
     bank.start()
 
     with bank.stale_holders():
         run(check_both)
-        run(publish)
         run(subscribe)
         bank.wait_for(lambda: run(uncopied) == "0", "every table is copied")
         bank.wait_for_transfers()
         bank.expected_errors = (*UNAVAILABLE, psycopg.OperationalError)
         run(freeze)
-        is_confirmed = is_confirmed.replace("0/4711", run(position))
+        run(is_confirmed, status=1)
+        is_confirmed = is_confirmed.replace("POSITION", run(position))
         bank.wait_for(lambda: run(is_confirmed) == "t", "the subscriber has everything")
-        for command in finish:
-            run(command)
+        run(finish)
         bank.replay(site.new)  # before a retirement can raise the floor again
         site.move_address()
         bank.wait_for_recovery()

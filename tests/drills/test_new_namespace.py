@@ -8,7 +8,7 @@ import zkfence
 from tests.tools.counters import age_namespace
 
 from .tools.ledgers import ACCOUNTS
-from .tools.procedures import commands, run
+from .tools.procedures import code_blocks, run
 
 OLD, NEW = "/orders", "/orders-2"
 BUSY, (ORDINARY, PAUSED) = ACCOUNTS[:-2], ACCOUNTS[-2:]
@@ -16,7 +16,7 @@ BUSY, (ORDINARY, PAUSED) = ACCOUNTS[:-2], ACCOUNTS[-2:]
 
 @pytest.mark.parametrize("is_planned", [False, True], ids=["exhausted", "planned"])
 def test_all_accounts_move_to_new_namespace(bank, ensemble, is_planned):
-    use_up_epochs, tidy, close = commands("maintenance.md", "Replacing a namespace")
+    use_up_epochs, tidy, close = code_blocks("maintenance.md", "Replacing a namespace")
     bank.namespace, bank.active = OLD, BUSY
     bank.start()
     bank.wait_for_progress()

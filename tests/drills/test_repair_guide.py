@@ -10,7 +10,8 @@ import redis
 import zkfence
 from zkfence_receivers import FileReceiver, RedisReceiver, WrongNamespace
 
-from .tools.procedures import Operator, commands
+from .tools.bad_backups import must_fail
+from .tools.procedures import Operator, code_blocks
 
 
 def test_epochs_stay_below_known_epoch_plus_locks_created_since(zkfence_ensemble, zkfence_zk, zkfence_namespace):
@@ -23,8 +24,10 @@ def test_epochs_stay_below_known_epoch_plus_locks_created_since(zkfence_ensemble
     assert epoch("hourly") == known  # a recent token need not have a recent epoch
     assert known < max(created) <= known + len(created)
 
-    (repair,) = commands("repair.md", "ZooKeeper was restored from an older copy")
-    Operator({"zk1:2181,zk2:2181,zk3:2181": f"{zkfence_ensemble.hosts} --namespace {zkfence_namespace}"}).run(repair)
+    (repair,) = code_blocks("repair.md", "ZooKeeper was restored from an older copy")
+    run = Operator({"zk1:2181,zk2:2181,zk3:2181": f"{zkfence_ensemble.hosts} --namespace {zkfence_namespace}"}).run
+    run(repair, status=2)
+    run(repair.replace("TOKEN", "1000007.0"))
     existing = 1 + 5 + 3
     assert 1_000_007 < epoch("new") <= 1_000_007 + existing + 1
 
@@ -45,8 +48,10 @@ def test_only_data_key_keeps_redis_resource_locked_out(zkfence_ensemble, zkfence
             store.claim("order-data", grant).write(b"7")
         with lock("total") as grant, (order := store.claim("order-total", grant)).pipeline() as pipeline:
             pipeline.set(order.key("total"), "7")
-        adopt, retire, _ = commands("repair.md", "ZooKeeper was rebuilt")
-        operator.run(adopt)
+        adopt, retire, _ = code_blocks("repair.md", "ZooKeeper was rebuilt")
+        adopt = adopt.replace("TOKEN", "1000007.0")
+        operator.run(must_fail(adopt))
+        operator.run(adopt.replace("LOST ID", os.urandom(16).hex()))
         operator.run(f"{retire} --all-upgraded")
         with lock("total") as grant:
             assert client.get(store.claim("order-total", grant).key("total")) == b"7"
@@ -56,7 +61,7 @@ def test_only_data_key_keeps_redis_resource_locked_out(zkfence_ensemble, zkfence
 
 def test_locked_out_file_is_imported_by_plain_copy(zkfence_zk, zkfence_namespace, tmp_path):
     interim, adopted = (zkfence.FencedLock(zkfence_zk, "report-7", namespace=f"{zkfence_namespace}/{n}") for n in "ab")
-    (copy,) = commands("repair.md", "Resources that stay locked out")
+    (copy,) = code_blocks("repair.md", "Resources that stay locked out")
     with FileReceiver(tmp_path / "reports") as old, interim as grant:
         (tmp_path / "reports" / "report-7").write_bytes(b"a report")
         old.adopt("report-7", grant)  # the attribute of an adopted file names its lock, so a copy must not keep it

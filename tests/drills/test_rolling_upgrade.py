@@ -12,7 +12,7 @@ import zkfence
 from zkfence.testing import LocalEnsemble, LocalNode
 from zkfence.testing._installation import CLASSPATH_VARIABLE, _debian_classpath
 
-from .tools.procedures import commands, run
+from .tools.procedures import code_blocks, run
 
 OLD, NEW = _debian_classpath(), os.environ.get(CLASSPATH_VARIABLE)
 
@@ -41,7 +41,7 @@ def versions(report: str) -> dict[str, str]:
 
 
 def test_transfers_continue_through_rolling_upgrade(bank, ensemble):
-    (check,) = commands("maintenance.md", "Upgrading ZooKeeper")
+    (check,) = code_blocks("maintenance.md", "Upgrading ZooKeeper")
 
     def wait_for_all_servers() -> str:
         reports = []

@@ -10,14 +10,14 @@ import pytest
 
 from tests.tools.mysql_replica import ReplicatedMySQL
 from tests.tools.proxy import PlainLink, Proxy
-from tests.tools.waiting import eventually
 from zkfence_receivers import UnsafeStore
 from zkfence_receivers.testing import LocalPostgres, LocalRedis
 
 from .tools.bad_backups import DAMAGES, contents, must_fail
 from .tools.bank import UNAVAILABLE
 from .tools.ledgers import RedisLedger
-from .tools.procedures import Operator, commands, inline_code
+from .tools.procedures import Operator, code_blocks, inline_code
+from .tools.redis_steps import turn_on_aof
 from .tools.sites import MySQLSite, PostgresSite
 
 NO_MARKS = "restored without them"
@@ -49,6 +49,7 @@ class RedisSite:
         for name, server in (("old", old), ("new", new)):
             addresses[f"-h {name}.example"] = f"-h {server.host} -p {server.port}"
             addresses[f"{name}.example 6379"] = f"{server.host} {server.port}"
+        addresses["-h redis.example"] = addresses["-h new.example"]
         self.run = Operator(addresses).run
 
     def move_address(self):
@@ -60,8 +61,8 @@ class RedisSite:
 
 
 def test_redis_is_restored_from_backup_under_load(cleanup, open_bank, auth):
-    (back_up,) = commands("backups.md", "Backing up Redis")
-    copy, turn_on, info, finish = commands("backups.md", "Restoring Redis")
+    (back_up,) = code_blocks("backups.md", "Backing up Redis")
+    copy, check = code_blocks("backups.md", "Restoring Redis")
     site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no", **auth}), **auth)
     bank = open_bank(site.db)
     bank.start()
@@ -72,9 +73,8 @@ def test_redis_is_restored_from_backup_under_load(cleanup, open_bank, auth):
         site.new.stop()
         site.run(copy)
         site.new.restart()
-        site.run(turn_on)
-        eventually(site.shows(info, REWRITTEN), "the append-only file is written")
-        assert NO_MARKS not in site.run(finish)
+        turn_on_aof(site.new, site.run)
+        assert NO_MARKS not in site.run(check)
         site.new.kill()  # the data and the setting must be durable by now
         (site.new.folder / "dump.rdb").unlink()
         site.new.restart()
@@ -87,13 +87,13 @@ def test_redis_is_restored_from_backup_under_load(cleanup, open_bank, auth):
 
 
 def test_redis_restore_rejects_bad_backups_and_keeps_old_data(cleanup):
-    (back_up,) = commands("backups.md", "Backing up Redis")
-    copy, *_ = commands("backups.md", "Restoring Redis")
+    (back_up,) = code_blocks("backups.md", "Backing up Redis")
+    copy, *_ = code_blocks("backups.md", "Restoring Redis")
     site = RedisSite(cleanup, LocalRedis())
     site.run("head -c 10000 /dev/urandom | redis-cli -h old.example -x SET stock")
     site.run("redis-cli -h new.example SET recent yes")
     site.run(back_up)
-    site.run(must_fail(back_up))  # the file exists
+    assert "cannot overwrite" in site.run(must_fail(back_up))
     site.run(must_fail(copy))  # the server is running
     backup = Path("dump.rdb").read_bytes()
     site.new.stop()
@@ -113,8 +113,8 @@ def test_redis_restore_rejects_bad_backups_and_keeps_old_data(cleanup):
 
 def test_redis_is_restored_from_inaccessible_working_directory(cleanup):
     """``sudo -u redis`` keeps the operator's working directory, which is often a private home directory."""
-    (back_up,) = commands("backups.md", "Backing up Redis")
-    copy, *_ = commands("backups.md", "Restoring Redis")
+    (back_up,) = code_blocks("backups.md", "Backing up Redis")
+    copy, *_ = code_blocks("backups.md", "Restoring Redis")
     site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no"}))
     site.run("redis-cli -h old.example SET stock 7")
     site.run(back_up)
@@ -136,7 +136,7 @@ def test_redis_is_restored_from_inaccessible_working_directory(cleanup):
 @pytest.mark.parametrize("target", ["ZKFENCE_REDIS_SERVER", "ZKFENCE_VALKEY_SERVER"], ids=["redis", "valkey"])
 def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, target, auth):
     """`make test-current` selects the new server, and the old one is the system's, which makes this an upgrade."""
-    follow, info, fail_over, roles, check = commands("backups.md", "Moving or upgrading Redis")
+    follow, info, fail_over, roles, check = code_blocks("backups.md", "Moving or upgrading Redis")
     executable = os.environ.get(target)
     if executable is None and "VALKEY" in target:
         pytest.skip("only `make test-current` has Valkey")
@@ -154,9 +154,9 @@ def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, t
         site.run(fail_over)
         bank.wait_for(site.shows(roles, {"master_failover_state:no-failover", "role:slave"}), "the roles are swapped")
         bank.wait_for_error(UnsafeStore)
+        site.old.stop()
         assert NO_MARKS not in site.run(check)
         site.move_address()
-        site.old.stop()
         bank.replay()
         bank.wait_for_recovery()
 
@@ -164,7 +164,7 @@ def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, t
 
 
 def test_redis_keys_are_copied_with_their_floors(cleanup, open_bank, auth):
-    copy, check = commands("backups.md", "Copying Redis keys")
+    copy, check = code_blocks("backups.md", "Copying Redis keys")
     if auth:
         option = " ".join(inline_code("backups.md", "Copying Redis keys", "AUTH PASSWORD"))
         copy = copy.replace("KEYS", f"{option} KEYS").replace("PASSWORD", PASSWORD)
@@ -208,7 +208,7 @@ def mysql_site(cleanup):
     ids=["postgres", "mysql"],
 )
 def test_database_is_restored_from_dump_under_load(cleanup, open_bank, heading, open_site):
-    back_up, restore = (each.replace("/backup/", "") for each in commands("backups.md", heading))
+    back_up, restore = (each.replace("/backup/", "") for each in code_blocks("backups.md", heading))
     site = open_site(cleanup)
     site.old.create()
     bank = open_bank(site.db)
@@ -220,8 +220,8 @@ def test_database_is_restored_from_dump_under_load(cleanup, open_bank, heading, 
         site.operator.run("head -n -20 shop.sql > truncated.sql")
         assert site.operator.run(must_fail(restore.replace("shop.sql", "truncated.sql"))) == ""
         assert NO_MARKS not in site.operator.run(restore)
-        for repeated in (back_up, restore):  # neither may overwrite its first result
-            site.operator.run(must_fail(repeated))
+        assert "cannot overwrite" in site.operator.run(must_fail(back_up))
+        site.operator.run(must_fail(restore))  # the database is no longer empty
         if open_site is mysql_site:
             site.new.migrate()
         site.move_address()

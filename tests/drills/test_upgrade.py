@@ -13,7 +13,7 @@ import pytest
 from tests.compat.tools.baselines import environment_for, sources_of
 
 from .tools.ledgers import MySQLLedger, PostgresLedger
-from .tools.procedures import Operator, code, commands
+from .tools.procedures import Operator, code_blocks
 
 OLD_WORKER = Path(__file__).with_name("tools") / "old_worker.py"
 
@@ -39,9 +39,8 @@ def test_transfers_continue_through_migration(request, cleanup, open_bank, zooke
     ledger = (MySQLLedger if is_mysql else PostgresLedger)(request.getfixturevalue(kind))
     example = "mysql://app@db.example/shop" if is_mysql else "host=db.example dbname=shop"
     operator = Operator({example: ledger.url})
-    imports, *migrations = code("maintenance.md", "Upgrading zkfence", "python").split("\n\n")
-    (migrate,) = (each for each in migrations if example in each)
-    (check,) = (each for each in commands("maintenance.md", "Upgrading zkfence") if example in each)
+    (migrate,) = (each for each in code_blocks("maintenance.md", "Upgrading zkfence", "python") if example in each)
+    check = f"zkfence receiver check '{example}'"
     ledger.create_table()
     ledger.fill()
     ledger.sql("CREATE TABLE savings (id integer PRIMARY KEY, balance integer)")
@@ -79,7 +78,7 @@ def test_transfers_continue_through_migration(request, cleanup, open_bank, zooke
 
     if is_mysql and has_routines and "MariaDB" not in ledger.sql("SELECT VERSION()")[0][0]:
         bank.expected_errors = (pymysql.OperationalError,)
-    exec(operator.filled_in(f"{imports}\n{migrate}"), {})
+    exec(operator.filled_in(migrate), {})
     bank.wait_for_recovery()
     wait_for_old_worker()
     assert "outdated" not in operator.run(check)

@@ -12,8 +12,8 @@ DAMAGES = {
 
 
 def must_fail(command):
-    """Invert the command's status, and run it as in an interactive shell, which does not stop after an error."""
-    return f"set +e +o pipefail; ! {{ {command}; }}"
+    """Invert the command's status."""
+    return f"! {{ {command}; }}"
 
 
 def contents(directory):

@@ -1,4 +1,4 @@
-"""Running the commands of a documented procedure, as an operator who copies them from the page."""
+"""Running a documented procedure, as an operator who pastes each code block whole."""
 
 from __future__ import annotations
 
@@ -16,9 +16,6 @@ from zkfence_receivers.testing._postgres import find_postgres
 
 from .bank import Bank
 
-# A command continues on indented lines, and a here-document until END.
-_COMMAND = re.compile(r"^\S.*<<'END'\n(?:.*\n)*?END$|^\S.*(?:\n +.*)*", re.MULTILINE)
-
 
 def _section(page: str, heading: str) -> re.Match[str]:
     text = (ROOT / "docs" / page).read_text(encoding="utf-8")
@@ -27,22 +24,17 @@ def _section(page: str, heading: str) -> re.Match[str]:
     return section
 
 
-def code(page: str, heading: str, language: str) -> str:
+def code_blocks(page: str, heading: str, language: str = "sh") -> list[str]:
     """Return the code blocks of a section, including its subsections, in order."""
     section = _section(page, heading)
     first, last = (section.string.count("\n", 0, position) for position in section.span())
     found = blocks(ROOT / "docs" / page)
-    return "".join(block.code for block in found if first < block.line <= last and block.language == language)
+    return [block.code.strip() for block in found if first < block.line <= last and block.language == language]
 
 
 def inline_code(page: str, heading: str, pattern: str) -> list[str]:
     """Return the code spans of a section that match ``pattern``, for steps that the page gives in its prose."""
     return re.findall(f"`({pattern})`", _section(page, heading)[0])
-
-
-def commands(page: str, heading: str) -> list[str]:
-    """Return the shell commands of a section."""
-    return _COMMAND.findall(code(page, heading, "sh"))
 
 
 class Operator:
@@ -61,7 +53,7 @@ class Operator:
         # pg_dump must be at least as new as the server.
         path = [sysconfig.get_path("scripts"), str(Path(find_postgres()).resolve().parent), os.environ["PATH"]]
         done = subprocess.run(
-            ["bash", "-e", "-o", "pipefail", "-c", self.filled_in(command)],
+            ["bash", "-c", self.filled_in(command)],  # like an interactive shell, it continues after an error
             env=os.environ | {"PATH": os.pathsep.join(path)},
             input="y\n",
             stdout=subprocess.PIPE,

@@ -10,13 +10,13 @@ from pathlib import Path
 import zkfence
 from tests.receivers.files.tools.file_systems import ext4, mount
 
-from .procedures import Operator, commands
+from .procedures import Operator, code_blocks
 from .reports import Reports
 
 SNAPSHOTS = 3
 
-(back_up,) = commands("backups.md", "Backing up files")
-(restore,) = commands("backups.md", "Restoring files")
+(back_up,) = code_blocks("backups.md", "Backing up files")
+restore, check = code_blocks("backups.md", "Restoring files")
 top = Path.cwd()
 volume = ext4(top)  # exits unless it was mounted, so no other file system can be frozen
 with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
@@ -36,5 +36,6 @@ with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
         srv.mkdir()
         mount("-o", "loop,ro", str(top / f"image-{number}"), str(snapshot))
         Operator({"/srv": str(snapshot), "/backup": str(srv)}).run(back_up)
-        Operator({"/srv": str(srv), "/backup": str(srv)}).run(restore)
+        for block in (restore, check):
+            Operator({"/srv": str(srv), "/backup": str(srv)}).run(block)
         reports.audit(f"{srv}/reports", newest[number])

@@ -17,4 +17,4 @@ def make_worker(client: redis.Redis) -> None:
     page = (ROOT / "docs" / "redis.md").read_text()
     lines = re.search(r"^commands = .*?^\)\n", page, re.MULTILINE | re.DOTALL)
     assert lines is not None
-    exec(lines[0], {"client": client})
+    exec(lines[0], {"client": client, "password": WORKER["password"]})

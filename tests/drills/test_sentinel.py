@@ -1,0 +1,193 @@
+"""Drills of the switchover and the restore under Redis Sentinel, with an operator who is slower than Sentinel."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.tools.waiting import eventually
+from zkfence_receivers.testing import LocalRedis
+from zkfence_receivers.testing._redis import _query
+
+from .tools.bank import UNAVAILABLE
+from .tools.ledgers import RedisLedger
+from .tools.procedures import code_blocks, inline_code
+from .tools.redis_steps import configure, shell_for, turn_on_aof
+
+pytestmark = pytest.mark.filterwarnings("ignore:this Redis master has replicas")
+
+SECTION = "Switching over Redis Sentinel"
+SUSPEND, PAUSE, ROLE, RESUME, STATUS = code_blocks("maintenance.md", SECTION)
+DOWN_AFTER = 2  # seconds
+
+
+class Sentinel(LocalRedis):
+    def _configuration(self):
+        settings = "".join(f"{name} {value}\n" for name, value in self._config.items() if name.startswith("sentinel"))
+        return f"bind {self.host}\nport {self.port}\n{settings}"
+
+    def _prepare(self, binary):
+        return [*super()._prepare(binary), "--sentinel"]
+
+    def _is_ready(self, pid):
+        return f"process_id:{pid}\r\n" in _query(self.port, "INFO\r\n")
+
+
+class Site:
+    """A master, two replicas and three Sentinels. Workers wait for no replica, so only a procedure prevents a loss."""
+
+    def __init__(self, cleanup, executable):
+        def start(kind, config):
+            return cleanup.enter_context(kind(executable=executable, config={"repl-diskless-sync-delay": 0, **config}))
+
+        self._executable = executable
+        self.old = old = start(LocalRedis, {})
+        self.replicas = [start(LocalRedis, {"replicaof": f"{old.host} {old.port}"}) for _ in range(2)]
+        self.wait_until_synchronized(self.replicas)
+        config = {
+            "sentinel monitor": f"mymaster {old.host} {old.port} 2",
+            # Drills lower this during a procedure. At other times, a stall of a busy machine must not cause a failover.
+            "sentinel down-after-milliseconds": "mymaster 60000",
+            "sentinel failover-timeout": "mymaster 10000",  # a split vote is repeated after twice this time
+        }
+        self.sentinels = [start(Sentinel, config) for _ in range(3)]
+        hosts = ",".join(f"{each.host}:{each.port}" for each in self.sentinels)
+        # With the default timeout, workers would still wait for the paused master while a wrong procedure loses writes.
+        self.ledger = RedisLedger(f"redis://{hosts}/0?sentinel=mymaster&socket_timeout=3", old.client)
+        self.ledger.create()
+
+    def run(self, server, block, **options):
+        return shell_for(server, self._executable, Path.cwd())(block, **options)
+
+    def on_sentinels(self, block, **options):
+        return [self.run(sentinel, block, **options) for sentinel in self.sentinels]
+
+    def set_down_after(self, seconds):
+        eventually(lambda: all("slaves=2,sentinels=3" in each for each in self.on_sentinels(STATUS)), "discovery ends")
+        setting = f"down-after-milliseconds {seconds * 1000}"
+        self.on_sentinels(f"redis-cli -h sentinel.example -p 26379 -e SENTINEL SET mymaster {setting}")
+
+    def reports_master(self, server):
+        return all(f"status=ok,address={server.host}:{server.port}," in each for each in self.on_sentinels(STATUS))
+
+    def offsets_are_equal(self):
+        own, *replicated = self.run(self.old, ROLE).split()[1::3]
+        return replicated == [own, own]
+
+    def wait_until_synchronized(self, replicas):
+        fields, info = {"master_link_status:up", "aof_rewrite_in_progress:0"}, "redis-cli -h redis.example INFO"
+        eventually(lambda: all(fields <= {*self.run(each, info).split()} for each in replicas), "replicas synchronize")
+
+
+@pytest.fixture
+def site(cleanup, executable):
+    return Site(cleanup, executable)
+
+
+@pytest.fixture
+def bank(site, open_bank):
+    bank = open_bank(site.ledger)
+    bank.start()
+    bank.expected_errors = UNAVAILABLE
+    return bank
+
+
+def hesitate(times=1):
+    time.sleep(times * (DOWN_AFTER + 0.2))
+
+
+def test_pause_fails_without_password(cleanup):
+    """A script that continued after a rejected pause would lose writes in the failover."""
+    run = shell_for(cleanup.enter_context(LocalRedis(config={"requirepass": "drill-password"})), None, Path.cwd())
+
+    assert "NOAUTH" in run(PAUSE, status=1)
+    assert run(f"REDISCLI_AUTH=drill-password {PAUSE}") == "OK"
+
+
+@pytest.mark.parametrize("is_lagging", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_transfers_follow_slow_switchover(site, bank, is_lagging):
+    with bank.stale_holders():
+        site.set_down_after(DOWN_AFTER)
+        assert site.on_sentinels(SUSPEND) == ["quorum\n2\nOK"] * 3
+        if is_lagging:  # the replicas receive nothing, but still respond to Sentinel
+            site.run(site.old, "redis-cli -h old.example -e ACL SETUSER default -psync -sync")
+            site.run(site.old, "redis-cli -h old.example -e CLIENT KILL TYPE replica")
+            bank.wait_for_recovery()
+        hesitate()
+        site.run(site.old, PAUSE)
+        hesitate(3)  # Sentinel notices the pause only after its next PUBLISH
+        if is_lagging:
+            assert not site.offsets_are_equal()
+            site.run(site.old, "redis-cli -h old.example -e ACL SETUSER default +psync")
+        bank.wait_for(site.offsets_are_equal, "the replicas have every write")
+        hesitate()
+        site.old.stop()
+        hesitate()
+        site.on_sentinels(RESUME, status=1)
+        site.on_sentinels(RESUME.replace("QUORUM", "2"))
+        bank.wait_for(lambda: any(map(site.reports_master, site.replicas)), "every Sentinel reports the new master")
+        site.set_down_after(60)
+        (new,) = filter(site.reports_master, site.replicas)
+        hesitate()
+        configure(site.old, f"replicaof {new.host} {new.port}")
+        site.old.restart()
+        site.wait_until_synchronized([site.old])
+        site.ledger.connect = new.client
+        bank.wait_for_recovery()
+        bank.replay()
+
+    bank.audit()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_transfers_continue_after_backing_out(site, bank, is_stopped):
+    (unpause,) = inline_code("maintenance.md", SECTION, "CLIENT [A-Z]+")
+    with bank.stale_holders():
+        site.set_down_after(DOWN_AFTER)
+        site.on_sentinels(SUSPEND)
+        site.run(site.old, PAUSE)
+        if is_stopped:
+            site.old.stop()
+        hesitate(4)
+        if is_stopped:
+            site.old.restart()
+        else:
+            site.run(site.old, f"redis-cli -h old.example -e {unpause}")
+        bank.wait_for(lambda: site.reports_master(site.old), "every Sentinel reports the old master")
+        site.on_sentinels(RESUME.replace("QUORUM", "2"))
+        hesitate()
+        bank.wait_for_recovery()
+
+    bank.audit()
+
+
+@pytest.mark.long
+def test_sentinel_does_not_undo_restore(site):
+    install, check = code_blocks("backups.md", "Restoring Redis")
+
+    def run(block):
+        output = site.run(site.old, block)
+        hesitate()
+        return output
+
+    site.set_down_after(DOWN_AFTER)
+    run("redis-cli -h old.example SET stock intact")
+    run(*code_blocks("backups.md", "Backing up Redis"))
+    run("redis-cli -h old.example SET stock damaged")
+
+    for server in (*site.replicas, site.old):
+        server.stop()
+        hesitate()
+    run(install)
+    configure(site.old, "appendonly no")
+    site.old.restart()
+    turn_on_aof(site.old, run)
+    for replica in site.replicas:
+        replica.restart()
+    site.wait_until_synchronized(site.replicas)
+    run(check)
+
+    assert site.reports_master(site.old)
+    for server in (*site.replicas, site.old):
+        assert site.run(server, "redis-cli -h redis.example GET stock") == "intact"
