@@ -221,7 +221,7 @@ class Receiver(ABC):
         data = self.perform(request).data
         return None if data is None else io.BytesIO(data)
 
-    def _sweep_if_full(self, resource: str, error: Exception) -> None:  # noqa: B027  # only file stores need it
+    def _sweep_if_full(self, resource: str, action: Action, error: Exception) -> None:  # noqa: B027  # only for files
         """Remove expired versions if ``error`` reports a lack of space, so that the next attempt can succeed."""
 
     def _raise_if_stale(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # overriding is optional
@@ -351,7 +351,7 @@ class Handle:
             try:
                 yield staged
             except (OSError, StoreFailed) as error:
-                self._receiver._sweep_if_full(self.resource, error)
+                self._receiver._sweep_if_full(self.resource, Action.WRITE, error)
                 # A successor's sweep may have removed the staged data.
                 self._receiver._raise_if_stale(self.resource, stamp)
                 raise

@@ -325,8 +325,13 @@ class FileReceiver(VersionedReceiver):
 
         return FileVersions(self._root, resource, read_current)
 
-    def _sweep_if_full(self, resource: str, error: Exception) -> None:
-        if is_out_of_space(error):  # ignore any postponement: under a quota, the disk does not appear to be full
+    def _sweep_if_full(self, resource: str, action: Action, error: Exception) -> None:
+        if not is_out_of_space(error):
+            return
+        # Only the resource's writers are configured with its retention. A receiver that merely claims it could remove
+        # versions too early, so a failed claim counts only if earlier writes have scheduled a sweep.
+        if action is Action.WRITE or any(name == resource for name, _ in self._next_sweeps.copy()):
+            # Ignore any postponement, because under a quota, the disk does not appear to be full.
             self._try_sweep(resource, staged=True, force=True)
 
     def put_reset(self, reset: Reset) -> None:

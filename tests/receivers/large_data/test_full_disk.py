@@ -95,6 +95,24 @@ def test_only_lack_of_space_overrides_postponed_sweep(tmp_path, monkeypatch, adv
         assert backend.versions() == remaining
 
 
+@pytest.mark.parametrize("form", ["write", "dataset"])
+def test_new_receiver_sweeps_after_failed_write_but_not_after_failed_claim(tmp_path, monkeypatch, advance, form):
+    """A reader or `zkfence run` claims with the default retention, which may be shorter than the writers'."""
+    backend = Files(tmp_path)
+    with backend.open() as writer, backend.open() as other:
+        old, _ = (Path(publish(backend, writer, form, 1).path) for _ in range(2))
+        writer.sweep("r")
+        advance(RETENTION + 1)
+        monkeypatch.setattr(os, "fsync", fail_with(errno.ENOSPC))
+        with pytest.raises(StoreFailed):
+            (other.claim if form == "write" else other.claim_dataset)("r", Stamp(2))
+        assert old.exists()
+        if form == "write":
+            with pytest.raises(StoreFailed):
+                other.apply_stamped("r", DATA, Stamp(2))
+            assert not old.exists()
+
+
 def test_failed_sweep_neither_hides_error_nor_removes_linked_dataset(tmp_path, monkeypatch, advance, caplog):
     backend = Files(tmp_path)
     with backend.open() as store:
