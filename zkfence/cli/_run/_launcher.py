@@ -124,9 +124,12 @@ def print_error(message: str) -> None:
         if not select.select([], [sys.stderr], [], _OUTPUT_TIMEOUT)[1]:
             return
     with contextlib.suppress(OSError, AttributeError):  # stderr is closed, or is a broken pipe
-        # Bypass the buffer: text that cannot be flushed would replace the command's exit status with 120.
-        unbuffered = getattr(sys.stderr.buffer, "raw", sys.stderr.buffer)
-        unbuffered.write(f"zkfence: {message}\n".encode(sys.stderr.encoding, "backslashreplace"))
+        line = f"zkfence: {message}\n"
+        # Bypass any buffer: text that cannot be flushed would replace the command's exit status with 120.
+        if raw := getattr(getattr(sys.stderr, "buffer", None), "raw", None):
+            raw.write(line.encode(sys.stderr.encoding, "backslashreplace"))
+        else:
+            sys.stderr.write(line)
 
 
 def _run_and_exit(main: Callable[[], int]) -> None:
