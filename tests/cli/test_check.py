@@ -248,7 +248,7 @@ def test_check_warns_if_node_acl_is_wider_than_namespace_acl(zkfence_ensemble, z
     report = check("--zk", zkfence_ensemble.hosts, "--namespace", namespace, "--zk-auth", "digest:worker:s3cret")
     assert report.findings["access"]["status"] == "warning"
     assert f"{namespace}/{node} ({extra.id.scheme}:" in report.describe("access")
-    assert f"setAcl -R {namespace} digest:worker:HASH:cdrwa" in report.describe("access")
+    assert f"setAcl -R {namespace} ACL` in zkCli.sh, where ACL is digest:worker:HASH:cdrwa" in report.describe("access")
     assert "credentials first" in report.describe("access").partition("setAcl")[0]
     assert WORKERS.id.id not in report.text
 

@@ -100,8 +100,8 @@ class _Scan:
                 "access",
                 Status.WARNING,
                 f"nodes more open than {namespace}: {count}, including {', '.join(self._too_open[:_EXAMPLES])}",
-                f"{_BEFORE_SET_ACL}. Then, as an administrator, run `setAcl -R {namespace} "
-                f"{_format_acl(self._expected)}` in zkCli.sh (`getAcl {namespace}` shows the hashes). If such nodes "
+                f"{_BEFORE_SET_ACL}. Then, as an administrator, run `setAcl -R {namespace} ACL` in zkCli.sh, where "
+                f"ACL is {_format_acl(self._expected)} with any hashes from `getAcl {namespace}`. If such nodes "
                 "reappear, pass that ACL to the workers with acl= or --acl",
             )
         if self._denied:
