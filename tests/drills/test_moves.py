@@ -79,13 +79,16 @@ def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name
 def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
     freeze, _ = code_blocks("maintenance.md", "Freezing PostgreSQL")
     check_both, *_ = code_blocks("maintenance.md", "Moving PostgreSQL data")
-    subscribe, uncopied, position, is_confirmed, finish = code_blocks("maintenance.md", "Move by logical replication")
+    publish, subscribe, uncopied, position, is_confirmed, finish = code_blocks(
+        "maintenance.md", "Move by logical replication"
+    )
     site, run = postgres_site, postgres_site.operator.run
     bank = open_bank(site.db)
     bank.start()
 
     with bank.stale_holders():
         run(check_both)
+        run(publish)
         run(subscribe)
         bank.wait_for(lambda: run(uncopied) == "0", "every table is copied")
         bank.wait_for_transfers()
@@ -94,7 +97,8 @@ def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
         run(is_confirmed, status=1)
         is_confirmed = is_confirmed.replace("POSITION", run(position))
         bank.wait_for(lambda: run(is_confirmed) == "t", "the subscriber has everything")
-        run(finish)
+        assert "setval" in run(finish)
+        assert "setval" not in run(finish, status=1)
         bank.replay(site.new)  # before a retirement can raise the floor again
         site.move_address()
         bank.wait_for_recovery()

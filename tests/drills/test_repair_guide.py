@@ -68,3 +68,4 @@ def test_locked_out_file_is_imported_by_plain_copy(zkfence_zk, zkfence_namespace
     Operator({"/srv": str(tmp_path)}).run(copy)
     with FileReceiver(tmp_path / "reports-new") as new, adopted as grant:
         assert new.adopt("report-7", grant).read() == b"a report"
+    assert "cannot overwrite" in Operator({"/srv": str(tmp_path)}).run(must_fail(copy))

@@ -67,6 +67,10 @@ class Site:
         setting = f"down-after-milliseconds {seconds * 1000}"
         self.on_sentinels(f"redis-cli -h sentinel.example -p 26379 -e SENTINEL SET mymaster {setting}")
 
+    def set_replication_password(self, password):
+        for replica in self.replicas:
+            self.run(replica, f"redis-cli -h redis.example -e CONFIG SET masterauth '{password}'")
+
     def reports_master(self, server):
         return all(f"status=ok,address={server.host}:{server.port}," in each for each in self.on_sentinels(STATUS))
 
@@ -104,13 +108,13 @@ def test_pause_fails_without_password(cleanup):
     assert run(f"REDISCLI_AUTH=drill-password {PAUSE}") == "OK"
 
 
-@pytest.mark.parametrize("is_lagging", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_lagging", [pytest.param(False, marks=pytest.mark.long), True])
 def test_transfers_follow_slow_switchover(site, bank, is_lagging):
     with bank.stale_holders():
         site.set_down_after(DOWN_AFTER)
         assert site.on_sentinels(SUSPEND) == ["quorum\n2\nOK"] * 3
         if is_lagging:  # the replicas receive nothing, but still respond to Sentinel
-            site.run(site.old, "redis-cli -h old.example -e ACL SETUSER default -psync -sync")
+            site.set_replication_password("wrong")
             site.run(site.old, "redis-cli -h old.example -e CLIENT KILL TYPE replica")
             bank.wait_for_recovery()
         hesitate()
@@ -118,7 +122,7 @@ def test_transfers_follow_slow_switchover(site, bank, is_lagging):
         hesitate(3)  # Sentinel notices the pause only after its next PUBLISH
         if is_lagging:
             assert not site.offsets_are_equal()
-            site.run(site.old, "redis-cli -h old.example -e ACL SETUSER default +psync")
+            site.set_replication_password("")
         bank.wait_for(site.offsets_are_equal, "the replicas have every write")
         hesitate()
         site.old.stop()

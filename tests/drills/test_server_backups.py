@@ -25,7 +25,7 @@ REWRITTEN = {"aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", "aof_last_b
 PASSWORD = "drill-password"
 
 
-@pytest.fixture(params=["open", "password"])
+@pytest.fixture(params=[pytest.param("open", marks=pytest.mark.long), "password"])
 def auth(request, monkeypatch):
     """The servers' authentication settings. The operator exports only the variables that the page names."""
     if request.param == "open":
