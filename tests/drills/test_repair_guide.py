@@ -65,7 +65,8 @@ def test_locked_out_file_is_imported_by_plain_copy(zkfence_zk, zkfence_namespace
     with FileReceiver(tmp_path / "reports") as old, interim as grant:
         (tmp_path / "reports" / "report-7").write_bytes(b"a report")
         old.adopt("report-7", grant)  # the attribute of an adopted file names its lock, so a copy must not keep it
-    Operator({"/srv": str(tmp_path)}).run(copy)
+    Operator({"/srv": str(tmp_path)}).run(f"umask 022; {copy}")
+    assert (tmp_path / "reports-new" / "report-7").stat().st_mode & 0o777 == 0o600
     with FileReceiver(tmp_path / "reports-new") as new, adopted as grant:
         assert new.adopt("report-7", grant).read() == b"a report"
     assert "cannot overwrite" in Operator({"/srv": str(tmp_path)}).run(must_fail(copy))
