@@ -11,7 +11,8 @@ Source layout, for maintainers:
 - ``_admin``: inspection, cleanup and repair.
 - ``_errors``: exceptions. ``_contender`` describes a holder or waiter.
 - ``_logging``: the non-blocking logger, required in all code that can run while a lock is held.
-- ``_signals``: graceful shutdown. ``_clock``: deadlines. ``_awaitable``: awaitables that support ``async with``.
+- ``_signals``: graceful shutdown. ``_exit``: errors in daemon threads at exit.
+- ``_clock``: deadlines. ``_awaitable``: awaitables that support ``async with``.
 
 ``aio`` exports the asyncio API, and ``events`` and ``telemetry`` provide monitoring. ``cli`` is the command line,
 ``testing`` has test servers, and ``verify`` checks recorded histories.
