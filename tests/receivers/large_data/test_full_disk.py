@@ -113,6 +113,32 @@ def test_new_receiver_sweeps_after_failed_write_but_not_after_failed_claim(tmp_p
             assert not old.exists()
 
 
+def test_writer_of_another_resource_does_not_sweep_after_failed_claim(tmp_path, monkeypatch, advance):
+    backend = Files(tmp_path)
+    with backend.open() as writer, backend.open() as other:
+        old, _ = (Path(publish(backend, writer, "write", 1).path) for _ in range(2))
+        writer.sweep("r")
+        commit(backend, other.claim_dataset("another", Stamp(1)), {"a": DATA})
+        advance(RETENTION + 1)
+        monkeypatch.setattr(os, "fsync", fail_with(errno.ENOSPC))
+        with pytest.raises(StoreFailed):
+            other.claim("r", Stamp(2))
+        assert old.exists()
+
+
+@pytest.mark.parametrize("causes", [[0], [1, 0], [1, 2, 1]], ids=["own cause", "cycle of two", "later cycle"])
+def test_error_with_cyclic_causes_propagates_from_stream(tmp_path, causes):
+    errors = [StoreFailed("input", "the version was removed") for _ in causes]
+    for error, cause in zip(errors, causes, strict=True):
+        error.__cause__ = errors[cause]
+    with Files(tmp_path).open() as store:
+        handle = store.claim("r", Grant(1))
+        with pytest.raises(StoreFailed) as raised, handle.open("wb"):
+            raise errors[0]
+        assert raised.value is errors[0]
+        assert handle.read() is None
+
+
 def test_failed_sweep_neither_hides_error_nor_removes_linked_dataset(tmp_path, monkeypatch, advance, caplog):
     backend = Files(tmp_path)
     with backend.open() as store:
