@@ -163,11 +163,15 @@ def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, t
     bank.audit()
 
 
+def with_password(copy, password):
+    (option,) = inline_code("backups.md", "Copying Redis keys", "AUTH [^`]+")
+    return copy.replace("KEYS", f"{option} KEYS").replace("PASSWORD", password)
+
+
 def test_redis_keys_are_copied_with_their_floors(cleanup, open_bank, auth):
     copy, check = code_blocks("backups.md", "Copying Redis keys")
     if auth:
-        option = " ".join(inline_code("backups.md", "Copying Redis keys", "AUTH PASSWORD"))
-        copy = copy.replace("KEYS", f"{option} KEYS").replace("PASSWORD", PASSWORD)
+        copy = with_password(copy, PASSWORD)
     site = RedisSite(cleanup, LocalRedis(config=auth), **auth)
     bank = open_bank(site.db)
     bank.start()
@@ -183,6 +187,39 @@ def test_redis_keys_are_copied_with_their_floors(cleanup, open_bank, auth):
         bank.wait_for_recovery()
 
     bank.audit()
+
+
+@pytest.mark.parametrize("server", ["ZKFENCE_REDIS_SERVER", "ZKFENCE_VALKEY_SERVER"], ids=["redis", "valkey"])
+@pytest.mark.parametrize(
+    ("password", "typed"),
+    [(PASSWORD, PASSWORD), ("a \"b\" \\n 'c' $d", r"a \"b\" \\n \x27c\x27 $d")],
+    ids=["plain password", "quoted password"],
+)
+def test_redis_keys_are_copied_whatever_their_names(cleanup, monkeypatch, server, password, typed):
+    if executable := os.environ.get(server):
+        monkeypatch.setenv("ZKFENCE_REDIS_SERVER", executable)
+        monkeypatch.setenv("PATH", str(Path(executable).parent), prepend=os.pathsep)  # for its redis-cli
+    elif "VALKEY" in server:
+        pytest.skip("only `make test-current` has Valkey")
+    copy, _ = code_blocks("backups.md", "Copying Redis keys")
+    copy = with_password(copy, typed).replace("zkfence:*", "stock:*")
+    site = RedisSite(cleanup, LocalRedis())
+    old, new = (cleanup.enter_context(each.client()) for each in (site.old, site.new))
+    new.config_set("requirepass", password)  # this connection stays authenticated
+    names = [name.encode() for name in ("인천", "광주", "🥶", "🥵", "two words", '"quoted"', r"\x41", "a\nb")]
+    names += [bytes([first, last]) for first in range(40) for last in range(256)]  # too many for one call by xargs
+    stock = {b"stock:" + name: name for name in names}
+    assert site.run(copy) == ""
+    old.mset(stock)
+
+    assert set(site.run(copy).split()) == {"OK"}
+
+    assert new.dbsize() == len(stock)
+    assert new.mget(stock) == old.mget(stock) == names
+    changed = next(iter(stock))
+    new.set(changed, "newer")
+    assert "BUSYKEY" in site.run(must_fail(copy))
+    assert new.get(changed) == b"newer"
 
 
 def postgres_site(cleanup):
