@@ -220,6 +220,8 @@ def test_redis_keys_are_copied_whatever_their_names(cleanup, monkeypatch, server
     new.set(changed, "newer")
     assert "BUSYKEY" in site.run(must_fail(copy))
     assert new.get(changed) == b"newer"
+    old.config_set("requirepass", password)
+    assert "NOAUTH" in site.run(must_fail(copy))  # only the scan fails
 
 
 def postgres_site(cleanup):
