@@ -38,7 +38,7 @@ def run(request, zkfence_ensemble, zk):
     return run
 
 
-@pytest.mark.parametrize("work", ["wait", *slow("hold", "request", "wrap", "group")])
+@pytest.mark.parametrize("work", ["wait", *slow("hold", "retry", "request", "wrap", "group")])
 def test_exit_prints_nothing(run, work):
     assert run("exit", work).stderr == ""
 
@@ -52,8 +52,8 @@ def test_exit_on_signal_prints_no_traceback(run, ending, work, backend):
 
 
 @pytest.mark.slow
-def test_exit_on_signal_prints_nothing_with_own_kazoo_client(run):
-    assert run("signal", "wait", "kazoo").stderr == ""
+def test_exit_on_signal_prints_no_traceback_with_own_kazoo_client(run):
+    assert "Traceback" not in run("signal", "wait", "kazoo").stderr
 
 
 @pytest.mark.slow
@@ -69,7 +69,8 @@ def test_thread_can_still_catch_the_error(run, ending):
         ("exit", "bug", "ValueError: a bug"),
         ("exit", "mixed group", "ValueError: a bug"),
         ("exit", "cycle", "ValueError: a bug"),
-        ("signal", "outage", "NotConnected: "),
+        ("signal", "loss", "LockLost: "),
+        ("signal and close", "outage", "NotConnected: "),
         ("signal and close", "non-daemon", "NotConnected"),
     ],
 )

@@ -6,7 +6,7 @@ import socket
 import sys
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 backend, address, name, ending, work = sys.argv[1:]
 if ending != "close":
@@ -23,6 +23,12 @@ def wait():
 def hold():
     grant.lost.wait()
     grant.check()
+
+
+def retry():
+    with suppress(zkfence.NotConnected):
+        wait()
+    wait()
 
 
 def request():
@@ -48,8 +54,13 @@ def handle():
         print(type(error).__name__)
 
 
-def fail_during_grace_period():
+def loss():
     stopping.wait()
+    raise zkfence.LockLost(name, "the session expired")
+
+
+def outage():
+    grant.lost.wait()
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         zkfence.connect(f"127.0.0.1:{refusing.getsockname()[1]}", connect_timeout=0.1)
@@ -98,11 +109,11 @@ with ExitStack() as stack:
             vars(sys.modules[module]).update(dict.fromkeys(limits, 600))  # for a busy machine
 
     grant = lock.acquire()
-    targets = {"wait": wait, "non-daemon": wait, "hold": hold, "request": request, "outage": fail_during_grace_period}
+    targets = {each.__name__: each for each in (wait, hold, retry, request, loss, outage)} | {"non-daemon": wait}
     target = targets.get(work, handle)
     thread = threading.Thread(target=target, daemon=work != "non-daemon")
     thread.start()
-    while target in (wait, handle) and len(lock.contenders()) < 2:
+    while target in (wait, retry, handle) and len(lock.contenders()) < 2:
         time.sleep(0.01)
 
     if ending == "close":
@@ -115,7 +126,7 @@ with ExitStack() as stack:
     signal.raise_signal(signal.SIGTERM)
     if "close" in ending:
         client.__exit__(None, None, None)
-    if "close" in ending or work == "outage":
+    if "close" in ending or work == "loss":
         thread.join()
     while "grace" in ending:
         time.sleep(0.01)
