@@ -62,8 +62,13 @@ class Locks(Generic[T]):
         notice_fork()
         self._closed = True
         with _guard:
-            while self._files:
-                self._files.popitem()[1].close()
+            # Closing a file unlocks it, so a request in progress could overwrite a newer holder's write. Close only the
+            # idle files; such a request closes its own.
+            for file in list(self._files.values()):
+                file.is_evicted = True
+            while self._evict_one():
+                pass
+            self._files.clear()
 
     def check_open(self, resource: str) -> None:
         if self._closed:

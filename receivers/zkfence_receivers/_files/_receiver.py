@@ -115,6 +115,7 @@ class FileReceiver(VersionedReceiver):
             else Root.open(self._path, file_mode=file_mode, timeout=timeout, xattrs=_xattrs, recovering=_recovering)
         )
         self._close = weakref.finalize(self, self._writable.close if self._writable else lambda: None)
+        self._close.atexit = False  # daemon threads may still be writing, and the kernel closes the files anyway
 
     @property
     def _root(self) -> Root:
