@@ -58,7 +58,8 @@ class Locks(Generic[T]):
             file.close()
         self._reset()
 
-    def close(self) -> None:
+    def close(self) -> bool:
+        """Reject further requests, and return whether all lock files were idle."""
         notice_fork()
         self._closed = True
         with _guard:
@@ -68,7 +69,7 @@ class Locks(Generic[T]):
                 file.is_evicted = True
             while self._evict_one():
                 pass
-            self._files.clear()
+            return not self._files
 
     def check_open(self, resource: str) -> None:
         if self._closed:
@@ -148,6 +149,7 @@ class Locks(Generic[T]):
         """Lock the file and return its header."""
         while True:
             if file.fd < 0:
+                self.check_open(resource)
                 file.open(self._directory)
             if not _try_flock(file.fd):
                 deadline = time.monotonic() + self._timeout if deadline is None else deadline

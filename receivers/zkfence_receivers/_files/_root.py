@@ -8,6 +8,7 @@ import json
 import os
 import shlex
 import stat
+import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -110,9 +111,12 @@ class Root:
             )
 
     def close(self) -> None:
-        self.locks.close()
-        self.data.close()
-        self.meta.close()
+        is_idle = self.locks.close()
+        for directory in (self.data, self.meta):
+            if is_idle:
+                directory.close()
+            else:  # if the descriptor were reused, the request in progress could change another directory
+                weakref.finalize(directory, directory.file.close).atexit = False
 
 
 def check_unencoded(data: Directory, resource: str) -> None:

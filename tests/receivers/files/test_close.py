@@ -1,5 +1,6 @@
 """Closing a receiver, or exiting, while another thread is writing."""
 
+import gc
 import os
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.tools.waiting import TIMEOUT
-from zkfence_receivers import FileReceiver, Stamp, StoreBusy
+from zkfence_receivers import FileReceiver, Stamp, StoreBusy, StoreFailed
 
 
 def test_close_keeps_resource_locked_until_write_ends(tmp_path, monkeypatch):
@@ -29,7 +30,7 @@ def test_close_keeps_resource_locked_until_write_ends(tmp_path, monkeypatch):
         handle = old.claim("r", Stamp(1))
         monkeypatch.setattr(os, "rename", slow_rename)
         with ThreadPoolExecutor() as pool:
-            pool.submit(handle.write, b"stale")
+            write = pool.submit(handle.write, b"old")
             try:
                 assert paused.wait(TIMEOUT)
                 old.close()
@@ -37,8 +38,13 @@ def test_close_keeps_resource_locked_until_write_ends(tmp_path, monkeypatch):
                     new.claim("r", Stamp(2))
             finally:
                 resume.set()
+        write.result()  # its directories are still open
+        with pytest.raises(StoreFailed, match="was closed"):
+            handle.write(b"later")
         new.claim("r", Stamp(2)).write(b"new")
     assert (tmp_path / "r").read_bytes() == b"new"
+    del old, handle
+    gc.collect()
     for descriptor in Path("/proc/self/fd").iterdir():
         with suppress(FileNotFoundError):  # the listing includes its own descriptor
             assert not descriptor.readlink().is_relative_to(tmp_path)
