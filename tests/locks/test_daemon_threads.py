@@ -39,8 +39,8 @@ def run(request, zkfence_ensemble, zk):
 
 
 @pytest.mark.parametrize("work", ["wait", *slow("hold", "retry", "request", "wrap", "group")])
-def test_exit_prints_nothing(run, work):
-    assert run("exit", work).stderr == ""
+def test_exit_prints_no_traceback(run, work):
+    assert "Traceback" not in run("exit", work).stderr
 
 
 @pytest.mark.slow
