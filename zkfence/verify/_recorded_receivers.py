@@ -47,6 +47,9 @@ class _Requests:
     def recorded(self, request: Request) -> Iterator[Callable[[Reply], None]]:
         """Record ``request`` around the block. Yield a callback that the block must call with the reply."""
         invocation = self._invoke(request.action.value, **self._fields(request))
+        if request.action is Action.WRITE:
+            # The next append may build on this one whatever its outcome, but only once the history contains it.
+            self._remember(request, request.payload)
 
         def record_reply(reply: Reply) -> None:
             if request.action is Action.READ:
@@ -97,12 +100,7 @@ class _Requests:
             raise ValueError(
                 f"{request.resource!r} is append-only: write the data that you read, followed by new lines"
             )
-        fields: dict[str, object] = {
-            "base": value_of(self._last[key]),
-            "added": payload[len(base) :].decode(errors="backslashreplace"),
-        }
-        self._remember(request, payload)  # regardless of the outcome, since the next append may build on it
-        return fields
+        return {"base": value_of(self._last[key]), "added": payload[len(base) :].decode(errors="backslashreplace")}
 
     def _remember(self, request: Request, data: bytes | None) -> None:
         if self._appending:
