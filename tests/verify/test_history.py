@@ -143,3 +143,12 @@ def test_full_disk_leaves_no_partial_line(tmp_path: Path, monkeypatch: pytest.Mo
         monkeypatch.undo()
         recorder.invoke("work").ok()
     assert len(read_history(tmp_path).operations) == 2
+
+
+def test_closed_recorder_does_not_write_to_a_file_that_reuses_its_descriptor(tmp_path):
+    with Recorder(tmp_path) as recorder:
+        invocation = recorder.invoke("work")
+    report = tmp_path / "report"
+    with report.open("wb"), pytest.raises(OSError, match="Bad file descriptor"):
+        invocation.ok()
+    assert report.read_bytes() == b""
