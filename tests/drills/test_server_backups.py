@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from pathlib import Path
 
+import pymysql
 import pytest
 
+import zkfence
 from tests.tools.mysql_replica import ReplicatedMySQL
+from tests.tools.pages import ROOT
 from tests.tools.proxy import PlainLink, Proxy
-from zkfence_receivers import UnsafeStore
+from zkfence_receivers import StaleToken, UnsafeStore
 from zkfence_receivers.testing import LocalPostgres, LocalRedis
 
 from .tools.bad_backups import DAMAGES, contents, must_fail
 from .tools.bank import UNAVAILABLE
-from .tools.ledgers import RedisLedger
+from .tools.ledgers import OPENING_BALANCE, MySQLLedger, RedisLedger
 from .tools.procedures import Operator, code_blocks, inline_code
 from .tools.redis_steps import turn_on_aof
 from .tools.sites import MySQLSite, PostgresSite
@@ -269,3 +273,67 @@ def test_database_is_restored_from_dump_under_load(cleanup, open_bank, heading, 
         bank.wait_for_recovery()
 
     bank.audit()
+
+
+def documented_grants(is_mariadb):
+    """Return the additional grants that docs/mysql.md names for the backup account, and the definer's grants."""
+    paragraphs = [" ".join(each.split()) for each in (ROOT / "docs/mysql.md").read_text("utf-8").split("\n\n")]
+    (backup,) = (each for each in paragraphs if "`--routines`" in each)
+    (definer,) = (each for each in paragraphs if "run as their definer" in each)
+
+    def on_database(text):
+        lists = re.findall(r"((?:[A-Z]+(?:,| and)? )+)on the database", text)
+        return [f"{each.replace(' and', ',')} ON shop.*" for each in lists]
+
+    if is_mariadb:
+        routines = [" ON ".join(each) for each in re.findall(r"(\w+) on `(\S+)` \(MariaDB\)", backup)]
+    else:
+        routines = [f"{each} ON *.*" for each in re.findall(r"(\w+) \(MySQL\)", backup)]
+    return routines + on_database(backup), on_database(definer)
+
+
+def create_account(server, name, *grants):
+    server.sql(f"CREATE USER {name} IDENTIFIED BY %s", server.password)
+    for grant in grants:
+        server.sql(f"GRANT {grant} TO {name}")
+
+
+def test_mysql_dump_by_read_only_account_restores_protection(cleanup, zookeeper, monkeypatch):
+    """Uses the clients in the selected server's directory, or the system's if it has none."""
+    if executable := os.environ.get("ZKFENCE_MARIADB_BIN"):
+        monkeypatch.setenv("PATH", str(Path(executable).parent), prepend=os.pathsep)
+    back_up, restore = (each.replace("/backup/", "") for each in code_blocks("backups.md", "MariaDB and MySQL"))
+    server = cleanup.enter_context(ReplicatedMySQL(config={"log_bin_trust_function_creators": 1}))
+    site = MySQLSite(cleanup, server, server)  # emptying the server is much faster than starting a second one
+    if "MariaDB" not in site.operator.run("mysqldump --version"):
+        options = inline_code("backups.md", "MariaDB and MySQL", "--set-gtid-purged[^`]*")
+        back_up = back_up.replace("--routines", " ".join(["--routines", *options]))
+    backup_grants, definer_grants = documented_grants(server.is_mariadb)
+    site.create_database(server)
+    create_account(server, "backup", "SELECT, LOCK TABLES, SHOW VIEW ON shop.*", *backup_grants)
+    create_account(server, "installer", "CREATE, CREATE ROUTINE ON shop.*", *definer_grants)
+    MySQLLedger(site.old.url.replace("//root:", "//installer:")).create()
+    lock = zkfence.FencedLock(cleanup.enter_context(zkfence.connect(zookeeper)), "order-7")
+    with lock as grant:
+        stale = grant.delegate()
+    with lock as grant, site.db.open() as store:
+        store.claim("order-7", grant)
+
+    site.operator.run(back_up.replace("-h old.example", "-h old.example -u backup"))
+    server.sql("DROP DATABASE shop")
+    server.sql("DROP USER app, backup, installer")
+    site.create_database(server)
+    create_account(server, "installer", *definer_grants)
+    report = site.operator.run(restore)
+    site.new.migrate()
+
+    assert re.search(r"protected.*\baccounts\b", report), report
+    with pytest.raises(pymysql.MySQLError, match="unfenced"):
+        site.db.sql("UPDATE accounts SET balance = 0 WHERE id = 7")
+    with site.db.open() as store:
+        with pytest.raises(StaleToken):
+            store.claim("order-7", stale)
+        assert site.db.balances()["order-7"] == OPENING_BALANCE
+        with lock as grant:
+            site.db.overwrite(store, "order-7", grant)
+    assert site.db.balances()["order-7"] == 0
