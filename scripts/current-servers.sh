@@ -53,7 +53,7 @@ install() {
 # Each server gets a separate environment, because Valkey also installs a program named redis-server.
 from_conda_forge() {
     require micromamba 'Install it as described in the Mamba documentation, then run this command again'
-    micromamba create --quiet --yes --prefix "$target" --override-channels --channel conda-forge "$1"
+    micromamba create --quiet --yes --prefix "$target" --override-channels --channel conda-forge "$@"
 }
 
 # Unpacks ZooKeeper's jars and those it depends on, including Jetty for its admin server. apt uses the system's mirror
@@ -100,7 +100,7 @@ fi
 install "redis-$redis" from_conda_forge "redis-server==$redis"
 install "valkey-$valkey" from_conda_forge "valkey-server==$valkey"
 install "postgres-$postgres" from_conda_forge "postgresql==$postgres"
-install "mysql-$mysql" from_conda_forge "mysql-server==$mysql"
+install "mysql-$mysql-with-clients" from_conda_forge "mysql-server==$mysql" "mysql-client==$mysql"
 install "zookeeper-$zookeeper-$zookeeper_suite" from_debian
 
 # Put zookeeper.jar last, because its manifest refers to system jars that may belong to another ZooKeeper version.
@@ -116,6 +116,6 @@ cat <<END
 export ZKFENCE_REDIS_SERVER='$servers/redis-$redis/bin/redis-server'
 export ZKFENCE_VALKEY_SERVER='$servers/valkey-$valkey/bin/valkey-server'
 export ZKFENCE_POSTGRES_BIN='$servers/postgres-$postgres/bin'
-export ZKFENCE_MARIADB_BIN='$servers/mysql-$mysql/bin/mysqld'
+export ZKFENCE_MARIADB_BIN='$servers/mysql-$mysql-with-clients/bin/mysqld'
 export ZKFENCE_ZOOKEEPER_CLASSPATH='$classpath'
 END
