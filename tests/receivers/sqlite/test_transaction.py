@@ -16,6 +16,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from tests.tools.events import capture_events, errors_in
 from zkfence_receivers import (
     Mode,
+    Outbox,
     OutcomeUnknown,
     ReadOnlyStamp,
     ReceiverError,
@@ -24,6 +25,7 @@ from zkfence_receivers import (
     Stamp,
     StoreBusy,
     StoreFailed,
+    Token,
     TransactionEnded,
 )
 from zkfence_receivers._sqlite import _database
@@ -407,6 +409,58 @@ def test_sqlalchemy_session_commit_raises_transaction_ended(store: SqliteReceive
             session.add(Stock(item=2, amount=20))
             session.commit()
     assert direct.execute("SELECT count(*) FROM stock").fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("statement", ["ANALYZE", "PRAGMA optimize", "PRAGMA optimize = 0x10002"])
+def test_statistics_are_collected_only_for_user_tables(
+    store: SqliteReceiver, direct: sqlite3.Connection, statement: str
+) -> None:
+    store._raise_floor("retired/", Token(3), all_upgraded=True)
+    handle = store.claim("r", Stamp(7, op=1))
+    handle.write(b"data")
+    with handle.transaction() as connection:
+        Outbox(store).add(connection, "r", b"entry")
+        connection.execute("CREATE INDEX by_amount ON stock (amount)")
+        # Before SQLite 3.46, PRAGMA optimize considers only tables whose queries could have used statistics.
+        connection.execute("SELECT * FROM stock WHERE amount = 10").fetchall()
+        connection.execute("SELECT * FROM zkfence_outbox WHERE resource = 'r' AND due IS NOT NULL").fetchall()
+        connection.execute(statement)
+    assert direct.execute("SELECT DISTINCT tbl FROM sqlite_stat1").fetchall() == [("stock",)]
+
+
+UNFINISHED: dict[str, Callable[[sqlite3.Connection], object]] = {
+    "RETURNING": lambda connection: connection.execute("UPDATE notes SET body = x'01' RETURNING rowid"),
+    "blob": lambda connection: connection.blobopen("notes", "body", 1),
+}
+
+
+@pytest.mark.parametrize("kind", UNFINISHED)
+def test_unfinished_statement_is_reported_and_rolled_back(
+    store: SqliteReceiver, direct: sqlite3.Connection, kind: str
+) -> None:
+    direct.execute("CREATE TABLE notes AS SELECT x'00' AS body")
+    with pytest.raises(TransactionEnded, match="in progress") as caught, store.transaction("r", Grant(7)) as connection:
+        connection.execute(DECREMENT)
+        unfinished = UNFINISHED[kind](connection)
+    assert not caught.value.committed
+    assert (amount(direct), store.mark("r")) == (10, None)
+    store.claim("r", Grant(8))  # The statement still exists, but no longer locks the database.
+    del unfinished
+    assert direct.execute("SELECT body FROM notes").fetchall() == [(b"\0",)]
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+def test_unfinished_statement_does_not_hide_that_block_ended_its_transaction(
+    store: SqliteReceiver, direct: sqlite3.Connection, end: str
+) -> None:
+    with pytest.raises(TransactionEnded, match=end) as caught, store.transaction("r", Grant(7)) as connection:
+        connection.execute(DECREMENT)
+        connection.set_authorizer(None)
+        connection.execute(end)
+        connection.execute("BEGIN")
+        _unfinished = connection.execute(f"{DECREMENT} RETURNING item")
+    assert caught.value.committed is (end == "COMMIT")
+    assert amount(direct) == (9 if end == "COMMIT" else 10)
 
 
 def test_transactions_emit_events(store: SqliteReceiver) -> None:
