@@ -17,4 +17,5 @@ accepted change produces a new ETag.
 - ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
 - ``_s3_multipart`` uploads in parts, ``_reader`` reads byte ranges, and ``_threads`` runs requests concurrently.
 - ``_probe`` tests conditional writes, and ``_lifecycle`` checks S3 lifecycle rules.
+- ``_services`` recognizes SeaweedFS, Ceph, MinIO and R2, and describes how they differ from Amazon S3.
 """

@@ -58,8 +58,8 @@ class BucketReceiver(VersionedReceiver):
     def durability(self) -> Durability:
         """The result of the store check: ``"verified"``, ``"unverified"``, or ``"asserted"`` if you disabled it.
 
-        It is ``"unverified"`` before the first request, and if an S3 bucket's lifecycle rules are unreadable or affect
-        large or tagged objects.
+        It is ``"unverified"`` before the first request, if an S3 bucket's lifecycle rules are unreadable or affect
+        large or tagged objects, and on a MinIO with several drives.
         """
         return self._durability
 

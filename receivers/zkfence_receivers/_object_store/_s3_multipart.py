@@ -10,6 +10,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import TYPE_CHECKING, Any, Final
 
 from ._objects import Upload
+from ._services import needs_equal_parts
 from ._threads import in_thread
 
 if TYPE_CHECKING:
@@ -34,9 +35,7 @@ class MultipartUpload(Upload):
         may_grow: bool,
     ) -> None:
         self.part_size = part_size
-        # Cloudflare R2, whose region is "auto", rejects unequal parts, and only after the whole upload.
-        is_r2 = ".r2.cloudflarestorage.com" in client.meta.endpoint_url or client.meta.region_name == "auto"
-        self._may_grow = may_grow and not is_r2
+        self._may_grow = may_grow and not needs_equal_parts(client)
         self._client = client
         self._send = send
         # If boto3 adds a checksum to each part, S3 requires the algorithm to be declared when the upload starts.

@@ -105,6 +105,32 @@ def test_non_atomic_conditional_writes_are_rejected(moto: Bucket, wire: Wire, co
     assert_unsafe(moto.receiver(), "not atomic")
 
 
+def test_store_rejecting_matching_etags_is_rejected_for_that_reason(moto: Bucket) -> None:
+    def reject(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
+        return error_response(412, "PreconditionFailed") if "If-Match" in request.headers else None
+
+    moto.client.meta.events.register_first("before-send.s3.PutObject", reject)
+    assert_unsafe(moto.receiver(), "rejects If-Match although the ETag matches")
+
+
+def test_other_service_gets_quoted_etags_and_may_have_versioning(moto: Bucket, wire: Wire) -> None:
+    moto.use_new_bucket()
+    moto.set_versioning()
+    handle = moto.receiver().claim("r", stamp(7))
+    etag, sent = moto.etag().strip('"'), []
+    with wire.intercept("PutObject", "pointer.json", lambda request: sent.append(request.headers["If-Match"])):
+        handle.write(b"data")
+    assert sent == [f'"{etag}"'.encode()]
+    assert all(f"/{moto.name}" in request for request in wire.seen)
+
+
+@pytest.mark.parametrize("error", [(400, "InvalidArgument"), (500, "InternalError"), (501, "NotImplemented")])
+def test_other_service_may_reject_the_listing_that_identifies_minio(moto: Bucket, wire: Wire, error: Any) -> None:
+    with wire.intercept("ListObjectsV2", ".probe", lambda _: error_response(*error)) as intercepted:
+        assert moto.receiver().check() == "verified"
+    assert intercepted
+
+
 def test_store_without_conditional_writes_is_rejected(moto: Bucket, wire: Wire) -> None:
     unknown = [lambda _: error_response(501, "NotImplemented")] * 99
     with wire.intercept("PutObject", ".probe", *unknown):

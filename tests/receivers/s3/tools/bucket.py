@@ -33,6 +33,15 @@ class Bucket:
     def close(self) -> None:
         self.client.close()
 
+    def use_new_bucket(self) -> None:
+        """Switch to a dedicated bucket, for a test that changes the bucket's settings."""
+        self.name = self.prefix
+        self.client.create_bucket(Bucket=self.name)
+        self.store = self.receiver(durability="asserted")
+
+    def set_versioning(self, status: Any = "Enabled") -> None:
+        self.client.put_bucket_versioning(Bucket=self.name, VersioningConfiguration={"Status": status})
+
     def receiver(self, **options: Any) -> S3Receiver:
         return S3Receiver(self.client, self.name, **{"prefix": self.prefix, "retention": 0, **options})
 

@@ -1,0 +1,111 @@
+"""How SeaweedFS, Ceph, MinIO and R2 differ from Amazon S3, and how each of them is recognized.
+
+Only the store check sends requests to identify a service. Everything else is learned from ordinary responses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
+
+from ._errors import CallFailed, FailureKind
+
+if TYPE_CHECKING:
+    from types_boto3_s3 import S3Client
+
+# SeaweedFS counts delete markers towards a page's size, and then reports the short page as the last one. However, it
+# accepts pages of almost 2**16 keys, which other services may reject.
+LARGE_PAGE: Final = 65_000
+
+# MinIO skips the condition if it cannot find the object or lacks a read quorum (its issues 21526 and 21603). No client
+# can prevent that. Users filter this warning by its first words.
+MINIO_CLUSTER_WARNING: Final = (
+    "this MinIO may have several nodes or drives. While one of them is down, or with several pools, it can ignore the "
+    "condition of a write, and so accept a stale one"
+)
+_CEPH_VERSIONING: Final = (
+    "this bucket cannot enforce fencing: it has or had versioning, which breaks Ceph's conditional writes. Use a "
+    "bucket without versioning"
+)
+
+# These hold the `meta` of each service's clients, because a client may be an unhashable proxy.
+_SEAWEEDFS: Final[WeakSet[object]] = WeakSet()
+_CEPH: Final[WeakSet[object]] = WeakSet()
+
+
+class Service:
+    """What responses have revealed about the service behind a client.
+
+    Its identity is remembered for the client's lifetime. Versioning is remembered only by this instance, because a
+    client can use several buckets.
+    """
+
+    def __init__(self, client: S3Client) -> None:
+        self._meta = client.meta
+        self._saw_version = False
+
+    def observe_listing(self, page: Mapping[str, Any]) -> None:
+        if "SeaweedFS" in _headers(page).get("server", ""):
+            _SEAWEEDFS.add(self._meta)
+
+    def observe_object(self, response: Mapping[str, Any]) -> None:
+        """Inspect the response to a GET or a PUT."""
+        self._saw_version |= response.get("VersionId", "null") != "null"
+        if "x-rgw-object-type" in _headers(response):  # Ceph 16 and 18 send no Server header, but every GET has this
+            _CEPH.add(self._meta)
+
+    @property
+    def needs_large_pages(self) -> bool:
+        return self._meta in _SEAWEEDFS
+
+    def etag_for_condition(self, etag: str) -> str:
+        """Ceph 16 and 18 reject every write whose If-Match has quotes, although HTTP requires them."""
+        return etag.strip('"') if self._meta in _CEPH else etag
+
+    def unsafe_setting(self) -> str:
+        return _CEPH_VERSIONING if self._saw_version and self._meta in _CEPH else ""
+
+
+def lost_race(failed: CallFailed) -> bool:
+    """Return whether this is the status 500 that Ceph 16 and 18 send to the losers of concurrent conditional writes."""
+    return failed.code == "UnknownError"
+
+
+def is_impossible_key(failed: CallFailed) -> bool:
+    """Return whether MinIO rejected a key that it cannot store, such as ``a//b`` or ``a/../b``."""
+    return failed.code in ("XMinioInvalidObjectName", "XMinioInvalidResourceName")
+
+
+def is_minio(list_objects: Callable[..., object], prefix: str) -> bool:
+    """Recognize MinIO by its error code for an impossible key, because a proxy can replace the Server header.
+
+    MinIO rejects the "." segment before it checks permissions, so this also works for a client that may not list.
+    """
+    try:
+        list_objects(Prefix=f"{prefix}/.zkfence/.probe/.//", MaxKeys=1)
+    except CallFailed as failed:
+        if failed.kind is FailureKind.TRANSIENT and failed.code not in ("InternalError", "NotImplemented"):
+            raise  # unlike those two, a timeout or a proxy's error does not show that this is another service
+        return is_impossible_key(failed)
+    return False
+
+
+def minio_has_one_drive(client: S3Client) -> bool:
+    """Query MinIO's health endpoint. Raises the client's errors.
+
+    Call this only for MinIO, which reserves the bucket name. On another service, it could be a stranger's bucket.
+    """
+    response = client.get_object(Bucket="minio", Key="health/cluster")
+    response["Body"].close()
+    return _headers(response).get("x-minio-write-quorum") == "1"
+
+
+def needs_equal_parts(client: S3Client) -> bool:
+    """Cloudflare R2, whose region is "auto", rejects unequal parts, and only after the whole upload."""
+    return ".r2.cloudflarestorage.com" in client.meta.endpoint_url or client.meta.region_name == "auto"
+
+
+def _headers(response: Mapping[str, Any]) -> Mapping[str, str]:
+    headers: Mapping[str, str] = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+    return headers
