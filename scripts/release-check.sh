@@ -2,12 +2,12 @@
 # Runs the checks for a release on fresh clones of HEAD: release-check.sh [STEP...], by default all steps.
 #
 # A failed step does not stop the others. Results and logs are kept per commit in build/release-check, so the final
-# table also shows the steps that earlier calls ran. Needs the network and micromamba, and root for the Debian steps.
+# table also shows the steps that earlier calls ran. Needs the network and micromamba, and root for Ceph and Debian.
 set -u
 
 # ci includes the first tier on the newest Pythons. The version in a step's name can be replaced by another one.
 # The second tier compiles uWSGI, which needs libpython, and conda-forge's python package omits that from 3.15 on.
-steps=(demo ci docs python-3.12 python-3.13 second-tier-3.14 test-newest test-lowest test-fallback debian-13 campaign long)
+steps=(demo ci docs python-3.12 python-3.13 second-tier-3.14 test-newest test-lowest test-fallback test-ceph debian-13 campaign long)
 
 cd "$(dirname "$0")/.." || exit
 root=$PWD

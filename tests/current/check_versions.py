@@ -2,8 +2,10 @@
 
 import re
 import socket
+import subprocess
 
 from tests.receivers.redis.tools.wire import valkey
+from tests.receivers.s3.tools.servers import installed
 from tests.tools.pages import ROOT
 from zkfence.testing import LocalRedis
 from zkfence.testing._installation import find_installation
@@ -46,3 +48,9 @@ def test_postgres_version_matches_docs(zkfence_postgres):
 def test_mysql_version_matches_docs(zkfence_mariadb):
     with zkfence_mariadb.connect() as connection:
         assert connection.get_server_info() == documented("MySQL")
+
+
+def test_minio_version_matches_docs():
+    reported = subprocess.check_output([installed("ZKFENCE_MINIO"), "--version"], text=True)
+    [version] = re.findall(r"MinIO ([\d.]+)", (ROOT / "docs" / "deploy.md").read_text())
+    assert version.replace(".", "-") in reported
