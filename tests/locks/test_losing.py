@@ -220,6 +220,22 @@ def test_on_lost_may_release_acquire_and_call_zookeeper(
     assert not late.wait(0.1), "a release is not a loss"
 
 
+def test_every_on_lost_callback_runs_if_the_first_one_releases(lock, zk, other_zk, monkeypatch):
+    grant, called, spawn = lock.acquire(), threading.Event(), zk.handler.spawn
+
+    def spawn_and_wait(*arguments):
+        """Force the order in which the release is faster than the start of the next callback."""
+        monkeypatch.undo()
+        spawn(*arguments)
+        eventually(lambda: "released" in repr(grant), "the first callback has released the grant")
+
+    grant.on_lost(lambda grant: grant.release())
+    grant.on_lost(lambda grant: called.set())
+    monkeypatch.setattr(zk.handler, "spawn", spawn_and_wait)
+    other_zk.delete(grant.path)
+    assert called.wait(60)
+
+
 def test_lost_grant_stays_lost_after_release(lock: FencedLock, other_zk: KazooClient) -> None:
     grant = lock.acquire()
     other_zk.delete(grant.path)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import os
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -94,6 +95,18 @@ async def test_failing_on_lost_callback_is_logged(
         grant.on_lost(fail)
         await asyncio.to_thread(other_zk.delete, grant.path)
         await eventually(lambda: "on_lost callback of lock 'a' failed" in caplog.text, "the failure is logged")
+
+
+async def test_on_lost_runs_if_the_worker_leaves_its_block_first(lock, other_zk):
+    left, called = threading.Event(), asyncio.Event()
+    async with lock as grant:
+        lost = grant.lost
+        grant._holding.add_loss_listener(lambda: left.wait(60))  # delays the thread that reports the loss
+        grant.on_lost(lambda grant: called.set())
+        await asyncio.to_thread(other_zk.delete, grant.path)
+        await asyncio.wait_for(lost.wait(), 60)
+        asyncio.get_running_loop().call_soon(left.set)  # runs once the release has started
+    await asyncio.wait_for(called.wait(), 60)
 
 
 async def test_release_does_not_set_lost(lock: FencedLock) -> None:

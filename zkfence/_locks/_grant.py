@@ -11,7 +11,7 @@ from .._core._downgrade import downgrade
 from .._core._operations import SessionLost
 from .._errors import LockLost
 from .._session._driver import DeadlinePassed, Driver, leave_later, leave_now
-from .._session._holding import NO_RESPONSE_REASON, HoldingState
+from .._session._holding import NO_RESPONSE_REASON
 from ._grant_base import GrantBase
 from ._grant_common import BlockingGrant
 
@@ -59,9 +59,7 @@ class Grant(GrantBase, BlockingGrant):
 
         The callback may release, acquire and call ZooKeeper. It is not called for a grant that was released first.
         """
-        # A loss that preceded the release still triggers the callback.
-        was_lost = self._holding.state is HoldingState.LOST
-        self._holding.add_loss_listener(lambda: self._start(callback) if was_lost or not self._is_released else None)
+        self._holding.add_loss_listener(lambda: None if self._released_before_loss else self._start(callback))
 
     def release(self) -> None:
         """Release the lock, waiting up to one session timeout for confirmation.
@@ -74,7 +72,7 @@ class Grant(GrantBase, BlockingGrant):
             holding, session = self._holding, self._holding.session
             if os.getpid() != session.pid or self._is_released:
                 return
-            self._is_released = True
+            self._mark_released()
             if holding.remove_handle(self):
                 holding.drop()
                 leave_now(session, holding.attempts)
@@ -94,7 +92,7 @@ class Grant(GrantBase, BlockingGrant):
         self._check_downgrade()
         holding, session = self._holding, self._holding.session
         try:
-            self._is_released = True
+            self._mark_released()
             holding.suspend()
             with Driver(session, session.now() + session.session_timeout, holding.acl) as driver:
                 driver.run(downgrade(holding.granted.attempt, session))

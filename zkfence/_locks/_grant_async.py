@@ -78,11 +78,9 @@ class Grant(GrantBase):
         released first.
         """
         context = contextvars.copy_context()
-        # A loss that preceded the release still triggers the callback.
-        was_lost = self._holding.state is HoldingState.LOST
 
         def lost() -> None:
-            if was_lost or not self._is_released:
+            if not self._released_before_loss:
                 self._on_loop(lambda: self._start(callback), context)
 
         self._holding.add_loss_listener(lost)
@@ -98,7 +96,7 @@ class Grant(GrantBase):
             holding, session = self._holding, self._holding.session
             if os.getpid() != session.pid or self._is_released:
                 return
-            self._is_released = True
+            self._mark_released()
             if holding.remove_handle(self):
                 holding.drop()
                 await leave_now(session, holding.attempts)
@@ -118,7 +116,7 @@ class Grant(GrantBase):
         self._check_downgrade()
         holding, session = self._holding, self._holding.session
         try:
-            self._is_released = True
+            self._mark_released()
             holding.suspend()
             with Driver(session, session.now() + session.session_timeout, holding.acl) as driver:
                 await driver.run(downgrade(holding.granted.attempt, session))

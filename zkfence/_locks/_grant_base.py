@@ -25,12 +25,12 @@ _DIAGNOSIS_TIMEOUT: Final = 5.0  # seconds; limits how long a rejected claim is 
 
 
 class GrantBase(CommonGrant):
-    __slots__ = ("_holding", "_is_released", "_lost", "_raises_if_lost")
+    __slots__ = ("_holding", "_is_released", "_lost", "_raises_if_lost", "_released_before_loss")
 
     def __init__(self, holding: Holding, *, raises_if_lost: bool = False) -> None:
         """Grants are created by a lock's ``acquire`` method."""
         self._holding = holding
-        self._is_released = False
+        self._is_released = self._released_before_loss = False
         self._raises_if_lost = raises_if_lost
         self._lost: Any = None  # an event, created on first access
         holding.add_handle(self)
@@ -85,11 +85,20 @@ class GrantBase(CommonGrant):
             source=self,
         )
 
+    def _mark_released(self) -> None:
+        """Also record whether the release precedes any loss, which decides if the ``on_lost`` callbacks run.
+
+        The holding is marked as lost under the same mutex, so that all callbacks see the same order.
+        """
+        with self._holding.session.holdings_lock:
+            self._released_before_loss |= self._holding.state is not HoldingState.LOST
+            self._is_released = True
+
     def _release_later(self) -> None:
         holding = self._holding
         if os.getpid() != holding.session.pid:
             return
-        self._is_released = True
+        self._mark_released()
         if holding.remove_handle(self):
             holding.drop()
             leave_later(holding.session, holding.attempts)
