@@ -59,7 +59,7 @@ class BucketReceiver(VersionedReceiver):
         """The result of the store check: ``"verified"``, ``"unverified"``, or ``"asserted"`` if you disabled it.
 
         It is ``"unverified"`` before the first request, if an S3 bucket's lifecycle rules are unreadable or affect
-        large or tagged objects, and on a MinIO with several drives.
+        large or tagged objects, and if the service is or may be a MinIO with several drives.
         """
         return self._durability
 
@@ -174,10 +174,10 @@ class BucketReceiver(VersionedReceiver):
     def _objects(self, backoff: Backoff) -> Objects:
         """Return the store interface for a new request."""
 
-    def _check_configuration(self, objects: Objects, resource: str) -> str:
-        """Run store-specific checks and return a warning, or ``""``. Raises `UnsafeStore` or `CallFailed`."""
+    def _check_configuration(self, objects: Objects, resource: str) -> list[str]:
+        """Run store-specific checks and return their warnings. Raises `UnsafeStore` or `CallFailed`."""
         del objects, resource
-        return ""
+        return []
 
     def _stored(self, resource: str) -> StoredResource:
         return StoredResource(self._connect(), self._keys(resource), resource)
@@ -202,11 +202,10 @@ class BucketReceiver(VersionedReceiver):
             probe(objects, self._prefix)
         except ProbeFailed as error:
             raise UnsafeStore(resource, f"this store cannot enforce fencing: {error}. Use another store") from error
-        warning = self._check_configuration(objects, resource)
-        if warning:
-            advice = f'If you have verified that this is safe, use {type(self).__name__}(…, durability="asserted")'
-            warnings.warn(f"{warning}. {advice}", UnverifiedStore, stacklevel=2)
-        self._durability = "unverified" if warning else "verified"
+        found = self._check_configuration(objects, resource)
+        self._durability = "unverified" if found else "verified"
+        for warning in found:  # one at a time, so that a filter for one does not hide another
+            warnings.warn(warning, UnverifiedStore, stacklevel=2)
         self._checked = True
 
 

@@ -20,9 +20,13 @@ LARGE_PAGE: Final = 65_000
 
 # MinIO skips the condition if it cannot find the object or lacks a read quorum (its issues 21526 and 21603). No client
 # can prevent that. Users filter this warning by its first words.
-MINIO_CLUSTER_WARNING: Final = (
+_MINIO_DRIVES: Final = (
     "this MinIO may have several nodes or drives. While one of them is down, or with several pools, it can ignore the "
-    "condition of a write, and so accept a stale one"
+    'condition of a write, and so accept a stale one{}. See "Tested servers" in `zkfence docs s3`'
+)
+_UNIDENTIFIED: Final = (
+    "this S3 service could not be identified, because the listing of {!r} is unreadable ({}). If it is a MinIO with "
+    "several drives, it can accept a stale write. Check whether a firewall or proxy blocks that request"
 )
 _CEPH_VERSIONING: Final = (
     "this bucket cannot enforce fencing: it has or had versioning, which breaks Ceph's conditional writes. Use a "
@@ -77,28 +81,65 @@ def is_impossible_key(failed: CallFailed) -> bool:
     return failed.code in ("XMinioInvalidObjectName", "XMinioInvalidResourceName")
 
 
-def is_minio(list_objects: Callable[..., object], prefix: str) -> bool:
+def minio_warning(client: S3Client, list_objects: Callable[..., Mapping[str, Any]], prefix: str) -> str:
+    """Return a warning if the service is or may be a MinIO with several drives, and otherwise ``""``.
+
+    Proxies and firewalls can treat these unusual requests in any way, although ordinary ones work. So no error of
+    theirs may fail the claim that runs this check.
+    """
+    impossible = f"{prefix}/.zkfence/.probe/.//"
+    try:
+        if not _is_minio(list_objects, impossible):
+            return ""
+    except Exception as error:
+        return _UNIDENTIFIED.format(impossible, error)
+    try:
+        return "" if _minio_write_quorum(client) == "1" else _MINIO_DRIVES.format("")
+    except Exception as error:
+        return _MINIO_DRIVES.format(f". The number of drives is unknown: /minio/health/cluster is unreadable ({error})")
+
+
+def _is_minio(list_objects: Callable[..., Mapping[str, Any]], impossible: str) -> bool:
     """Recognize MinIO by its error code for an impossible key, because a proxy can replace the Server header.
 
     MinIO rejects the "." segment before it checks permissions, so this also works for a client that may not list.
+    Raises an exception unless the response comes from the service itself.
     """
     try:
-        list_objects(Prefix=f"{prefix}/.zkfence/.probe/.//", MaxKeys=1)
+        page = list_objects(Prefix=impossible, MaxKeys=1)
     except CallFailed as failed:
-        if failed.kind is FailureKind.TRANSIENT and failed.code not in ("InternalError", "NotImplemented"):
-            raise  # unlike those two, a timeout or a proxy's error does not show that this is another service
+        # If a response is not an S3 error, boto3 reports its status as the code, or none. Some services deny that way.
+        is_s3_error = failed.code == "403" or not (failed.code.isdigit() or failed.code == "")
+        is_outage = failed.kind is FailureKind.TRANSIENT and failed.code not in ("InternalError", "NotImplemented")
+        if is_outage or not is_s3_error:
+            raise
         return is_impossible_key(failed)
+    if not page.keys() & {"Name", "IsTruncated", "KeyCount"}:  # boto3 parses a well-formed HTML page without an error
+        raise OSError("the response is not a listing")
     return False
 
 
-def minio_has_one_drive(client: S3Client) -> bool:
-    """Query MinIO's health endpoint. Raises the client's errors.
+def _minio_write_quorum(client: S3Client) -> str:
+    """Query MinIO's health endpoint. Raises the client's errors, or OSError.
 
     Call this only for MinIO, which reserves the bucket name. On another service, it could be a stranger's bucket.
     """
-    response = client.get_object(Bucket="minio", Key="health/cluster")
-    response["Body"].close()
-    return _headers(response).get("x-minio-write-quorum") == "1"
+
+    # boto3 takes a redirect for a bucket in another region, and looks that region up with a request to the bucket. If
+    # that is redirected too, it recurses without a limit. Other threads' requests pass through this handler as well.
+    def reject_redirect(response: tuple[Any, Any] | None, **_: Any) -> None:
+        if response and 300 <= response[0].status_code < 400 and response[0].url.endswith("/health/cluster"):
+            raise OSError("the request was redirected")
+
+    client.meta.events.register("needs-retry.s3.GetObject", reject_redirect)
+    try:
+        found = client.get_object(Bucket="minio", Key="health/cluster")
+    finally:
+        client.meta.events.unregister("needs-retry.s3.GetObject", reject_redirect)
+    found["Body"].close()
+    if not (quorum := _headers(found).get("x-minio-write-quorum")):
+        raise OSError("the response has no X-Minio-Write-Quorum header")
+    return quorum
 
 
 def needs_equal_parts(client: S3Client) -> bool:

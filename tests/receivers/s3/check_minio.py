@@ -44,10 +44,11 @@ class TestConformance(Slow):
             yield harness
 
 
-def check_behind_nginx(server):
+def check_behind_nginx(server, rule=""):
     settings = f"""server {{
         listen 8700;
         location = /mark {{ return 401; }}  # the readiness check of LocalNginx
+        {rule}
         location / {{ proxy_set_header Host $http_host; proxy_pass {server.url}; }}
     }}"""
     with LocalNginx(settings, []) as nginx, closing(connect(nginx.url)) as client:
@@ -61,3 +62,8 @@ def test_one_drive_is_verified_behind_nginx(server):
 def test_cluster_warns_behind_nginx(cluster_server):
     with pytest.warns(UnverifiedStore, match="this MinIO"):
         assert check_behind_nginx(cluster_server) == "unverified"
+
+
+def test_redirected_console_causes_only_a_warning(server):
+    with pytest.warns(UnverifiedStore, match="this MinIO .* redirected"):
+        assert check_behind_nginx(server, "location /minio { return 302 /login; }") == "unverified"

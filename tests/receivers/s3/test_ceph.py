@@ -127,6 +127,17 @@ class TestBuckets:
         with names_versioning():
             bucket.receiver(timeout=1).claim("r", stamp(2))
 
+    def test_later_unversioned_response_does_not_hide_a_version(self, bucket, wire):
+        handle = bucket.receiver(retention=60).claim("r", stamp(1))
+        handle.write(b"before")
+        with (
+            wire.intercept("PutObject", "/body/", lambda _: bucket.set_versioning()),
+            wire.intercept("PutObject", "/replaced/", lambda _: bucket.set_versioning("Suspended")),
+            names_versioning(),
+        ):
+            handle.write(b"after")
+        assert bucket.data() == b"before"
+
     def test_asserted_durability_accepts_versioning(self, bucket, release):
         only_on_20(release)
         bucket.set_versioning()
@@ -140,3 +151,14 @@ def test_release_that_rejects_quoted_etags_works(bucket, durability, result):
     store = bucket.receiver(durability=durability, timeout=1)
     store.claim("r", stamp(1)).write(b"data")
     assert (store.durability, bucket.data()) == (result, b"data")
+
+
+def test_null_version_is_not_versioning(bucket):
+    """That is the version of every object in a bucket whose versioning is suspended."""
+    for operation in ("GetObject", "PutObject"):
+        bucket.client.meta.events.register(
+            f"after-call.s3.{operation}", lambda parsed, **_: parsed.update(VersionId="null")
+        )
+    store = bucket.receiver()
+    store.claim("r", stamp(1)).write(b"data")
+    assert (store.durability, bucket.data()) == ("verified", b"data")

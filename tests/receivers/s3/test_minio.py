@@ -3,15 +3,18 @@
 import re
 import warnings
 from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
+from botocore.awsrequest import AWSResponse
 
 from tests.tools.pages import ROOT
-from zkfence_receivers import MarkCorrupt, StoreFailed, UnverifiedStore
+from tests.tools.tiers import slow
+from zkfence_receivers import MarkCorrupt, UnverifiedStore
 
 from .tools.bucket import Bucket, stamp
 from .tools.models import imitate_minio
-from .tools.wire import Wire, error_response, time_out
+from .tools.wire import Raw, Wire, error_response, time_out
 
 
 def model(server, drives):
@@ -62,33 +65,56 @@ class TestCluster:
         with pytest.warns(UnverifiedStore, match="this MinIO"):
             assert cluster.receiver().check() == "unverified"
 
-    def test_documented_filter_hides_only_this_warning(self, cluster):
-        filter_as_documented()
-        assert cluster.receiver().check() == "unverified"
+    @pytest.mark.parametrize("shown", ["the lifecycle rules", "this MinIO"])
+    def test_filter_for_one_warning_does_not_hide_the_other(self, cluster, shown):
         with (
             closing(Wire(cluster.client)) as wire,
             wire.intercept("GetBucketLifecycleConfiguration", "", lambda _: error_response(403, "AccessDenied")),
-            pytest.raises(UnverifiedStore, match=r"lifecycle rules.*this MinIO"),  # the tests turn warnings into errors
+            warnings.catch_warnings(record=True, action="always", category=UnverifiedStore) as caught,
         ):
-            cluster.receiver().check()
+            filter_as_documented() if "lifecycle" in shown else warnings.filterwarnings("ignore", "the lifecycle rules")
+            assert cluster.receiver().check() == "unverified"
+        [message] = [str(each.message) for each in caught]
+        assert message.startswith(shown)
+        assert ("asserted" in message) == ("lifecycle" in shown)
 
 
-def test_unreachable_health_endpoint_causes_the_warning(single):
-    with (
-        closing(Wire(single.client)) as wire,
-        wire.intercept("GetObject", "/minio/health/", time_out),
-        pytest.warns(UnverifiedStore, match="this MinIO"),
-    ):
-        assert single.receiver().check() == "unverified"
+def page(status, body=b"<html>Rejected<br></html>", **headers):
+    return lambda request, **_: AWSResponse(request.url, status, headers, Raw(body))
 
 
-def test_proxy_error_does_not_make_a_cluster_verified(cluster):
-    with (
-        closing(Wire(cluster.client)) as wire,
-        wire.intercept("ListObjectsV2", ".probe", lambda _: error_response(502, "502")),
-        pytest.raises(StoreFailed),
-    ):
-        cluster.receiver().check()
+def assert_job_warns(bucket, message):
+    store = bucket.receiver()
+    with pytest.warns(UnverifiedStore, match=message):
+        store.claim("r", stamp(1)).write(b"data")
+    assert (store.durability, bucket.data()) == ("unverified", b"data")
+
+
+@pytest.mark.parametrize(
+    "respond", [time_out, page(302, Location="/login"), page(200)], ids=["timeout", "redirect", "no quorum header"]
+)
+def test_unreadable_health_endpoint_causes_a_warning(single, respond):
+    requests = []
+
+    def proxy(request, **_):
+        if urlsplit(request.url).path.startswith("/minio"):
+            requests.append(request.url)
+            return respond(request)
+        return None
+
+    for operation in ("GetObject", "HeadBucket"):
+        single.client.meta.events.register(f"before-send.s3.{operation}", proxy)
+    assert_job_warns(single, r"^this MinIO .* /minio/health/cluster is unreadable")
+    assert len(requests) == 1
+
+
+@pytest.mark.parametrize(
+    "respond",
+    [time_out, page(200), page(200, b"<html>Rejected</html>"), *slow(page(502), page(406), page(302, Location="/"))],
+)
+def test_blocked_identification_causes_a_warning(cluster, respond):
+    with closing(Wire(cluster.client)) as wire, wire.intercept("ListObjectsV2", ".probe", respond, respond):
+        assert_job_warns(cluster, r"could not be identified.*\.probe")
 
 
 def test_false_404_during_a_restart_advises_checking_the_nodes_before_a_recovery(cluster):
