@@ -72,6 +72,7 @@ def lacking(session: MySQLSession, table: str, needs: Mapping[str, Sequence[str]
     # SET ROLE changes the session's privileges, so close it afterwards instead of letting a request reuse it.
     with contextlib.closing(session):
         session.run(f"SET ROLE {text_of(session.run(_ROLES).fetchall()[0][0])}")
+        session.reload_grants()
         return found + [each for each, names in needs.items() if any(_is_denied(session, each, one) for one in names)]
 
 

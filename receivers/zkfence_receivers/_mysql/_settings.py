@@ -14,7 +14,7 @@ from ._errors import read_only
 # SHOW VARIABLES omits the variables that a server lacks, whereas SELECT would fail.
 VARIABLES: Final = """
 SHOW VARIABLES
-WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on')"""
+WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'version', 'wsrep_on')"""
 SERVER: Final = "CONCAT_WS(':', @@hostname, @@port, @@server_id)"
 # @@read_only is a number up to MariaDB 11 and on MySQL, but a word such as OFF from MariaDB 12 on. CONCAT converts it
 # to text, so that one comparison handles both.
@@ -109,6 +109,11 @@ class MySQLSettings:
         on Galera, which may abort a statement at any point, and where commits cost more than the round trips.
         """
         return "idle_transaction_timeout" in self.variables and not self.is_galera
+
+    @property
+    def set_role_drops_grants(self) -> bool:
+        """Whether SET ROLE makes a session forget its privileges on the current database. MySQL 8.3 no longer does."""
+        return self.variables.get("version", "").startswith(("8.0.", "8.1.", "8.2."))
 
     def use(self, database: str) -> None:
         """Set `names`, so that statements refer to ``database``. Set `variables` first, because the SQL in `names`
