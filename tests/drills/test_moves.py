@@ -91,13 +91,15 @@ def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
         run(publish)
         run(subscribe)
         bank.wait_for(lambda: run(uncopied) == "0", "every table is copied")
+        assert run(check_both).count("WARNING") == 1
         bank.wait_for_transfers()
         bank.expected_errors = (*UNAVAILABLE, psycopg.OperationalError)
         run(freeze)
         run(is_confirmed, status=1)
         is_confirmed = is_confirmed.replace("POSITION", run(position))
         bank.wait_for(lambda: run(is_confirmed) == "t", "the subscriber has everything")
-        assert "setval" in run(finish)
+        finished = run(finish)
+        assert ("setval" in finished, "WARNING" in finished) == (True, False)
         assert "setval" not in run(finish, status=1)
         bank.replay(site.new)  # before a retirement can raise the floor again
         site.move_address()

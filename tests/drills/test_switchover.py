@@ -79,7 +79,7 @@ def test_transfers_follow_mysql_switchover(cleanup, open_bank):
         wait = wait if new.is_mariadb else wait.replace("MASTER_POS_WAIT", "SOURCE_POS_WAIT")
         run(wait, status=1)
         assert int(run(wait.replace("NAME", file).replace("SIZE", size))) >= 0
-        run(promote)
+        assert "WARNING: this server" not in run(promote)
         bank.replay(site.new)
         bank.wait_for_error(UnsafeStore)
         site.move_address()

@@ -17,6 +17,7 @@
 - ``_tables``, ``_outbox_table``: tables and SQL statements.
 - ``_floors``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.
+- ``_topology``: signs that another server accepts writes too.
 - ``_errors``: translates driver errors.
 - ``_outbox``: the outbox's SQL dialect.
 """

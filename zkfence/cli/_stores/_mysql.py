@@ -9,7 +9,7 @@ import typer
 from zkfence_receivers._health import RESOURCE
 
 from .._options import Asserted
-from ._store import StoreAdapter, StoreReport
+from ._store import StoreAdapter, StoreReport, several_primaries
 
 Url = Annotated[
     str,
@@ -54,6 +54,7 @@ class MySQLStore(StoreAdapter):
                 found.warnings.append(f"outdated: {outdated}. An administrator must run migrate(routines=True)")
             if privileges := receiver._lacking_as_definer():
                 found.warnings.append(f"other users' writes fail: {explain(privileges, installed=True)}")
+            found.warnings.extend(several_primaries(evidence) for evidence in receiver._other_writers())
             return found
 
     def _has_no_marks(self, receiver: Any) -> bool:

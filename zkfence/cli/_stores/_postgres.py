@@ -11,7 +11,7 @@ import typer
 from zkfence_receivers._health import RESOURCE
 
 from .._options import Asserted
-from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, address_errors
+from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, address_errors, several_primaries
 
 if TYPE_CHECKING:
     import psycopg
@@ -22,6 +22,9 @@ _IS_USED: Final = "SELECT 1 FROM {marks} WHERE resource <> %s UNION ALL SELECT 1
 _PUBLIC_ROUTINES: Final = """
     SELECT p.oid::regproc::text FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = %s AND proname IN ('bypass', 'fence') AND has_function_privilege('public', p.oid, 'EXECUTE')"""
+_SUBSCRIBES_TO_MARKS: Final = """
+    SELECT 1 FROM pg_subscription_rel JOIN pg_class AS c ON c.oid = srrelid
+    JOIN pg_namespace AS n ON n.oid = relnamespace WHERE nspname = %s AND relname = 'marks'"""
 
 Url = Annotated[
     str,
@@ -83,6 +86,7 @@ class PostgresStore(StoreAdapter):
                 found.problems.append(_NO_TABLES.format(schema))
             else:
                 _report_renamed(connection, schema, found)
+                _report_subscription(connection, schema, found)
             for (name,) in connection.execute(_PUBLIC_ROUTINES, [schema]):
                 found.warnings.append(
                     f"PUBLIC may call {name}(), as after a restore without privileges. Grant EXECUTE to the roles that "
@@ -133,6 +137,14 @@ def _report_renamed(connection: psycopg.Connection, schema: str, found: StoreRep
             f"the schema {schema} was renamed to {old} and replaced. Unless the replacement is a restored backup, it "
             f"accepts stale holders: drop it, and rename {old} back. Before you drop {old}, protect your tables again"
         )
+
+
+def _report_subscription(connection: psycopg.Connection, schema: str, found: StoreReport) -> None:
+    from psycopg import ProgrammingError
+
+    with suppress(ProgrammingError):  # the role may not read the catalog, or a compatible server lacks it
+        if connection.execute(_SUBSCRIBES_TO_MARKS, [schema]).fetchone():
+            found.warnings.append(several_primaries("this database subscribes to the marks of another one"))
 
 
 def _where(connection: psycopg.Connection) -> str:

@@ -45,6 +45,8 @@ class StoreReport:
     - ``unknown``: settings that could not be verified.
     - ``hints``: recommendations.
     - ``warnings``: risks of data loss that depend on the clients.
+    - ``routine_hints``: recommendations that apply to nearly every server. ``zkfence check`` omits them, because it
+      shows hints as warnings, and monitoring may alert on those.
     """
 
     where: str
@@ -53,6 +55,7 @@ class StoreReport:
     unknown: list[str] = field(default_factory=list)
     hints: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    routine_hints: list[str] = field(default_factory=list)
 
 
 class StoreAdapter(ABC):
@@ -156,6 +159,14 @@ def _add_protected_tables(receiver: Any, found: StoreReport) -> None:
             found.problems.append(f"protected table {each.table}: {each.problem}")
         if each.warning:
             found.warnings.append(f"protected table {each.table}: {each.warning}")
+
+
+def several_primaries(evidence: str) -> str:
+    return (
+        f"{evidence}, so another server may accept writes too. Workers on different servers do not fence each other: "
+        "stale writes are accepted, and updates are lost. All workers must use one primary, and no proxy or list of "
+        "hosts may switch them to a server that lags"
+    )
 
 
 def make_read_only(url: StoreUrl) -> StoreUrl:
