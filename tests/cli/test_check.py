@@ -19,9 +19,11 @@ import zkfence
 from zkfence import FencedLock
 from zkfence._config._acl_text import format_acl, parse_acl
 from zkfence.cli._app import app
-from zkfence.testing import LocalEnsemble
+from zkfence.testing import LocalEnsemble, LocalRedis
 
+from ..receivers.redis.tools.documented import make_worker
 from ..tools.waiting import eventually
+from .tools.receiver_command import run
 
 WORKERS = make_digest_acl("worker", "s3cret", all=True)
 
@@ -224,6 +226,19 @@ def test_check_fails_for_missing_or_hung_store(zkfence_ensemble: LocalEnsemble, 
     with socket.create_server(("127.0.0.1", 0)) as silent:
         report = check("--zk", zkfence_ensemble.hosts, f"redis://127.0.0.1:{silent.getsockname()[1]}", timeout=1)
     assert (report.status, "timed out" in report.describe("store")) == (1, True)
+
+
+def test_only_receiver_check_hints_at_a_torn_redis_aof(zkfence_ensemble):
+    with LocalRedis() as server, server.client() as admin:
+        make_worker(admin)
+        url = f"redis://worker:secret@{server.host}:{server.port}"
+        assert check("--zk", zkfence_ensemble.hosts, url).findings["store"]["status"] == "ok"
+        for value, hints in (("yes", [True]), ("no", [])):
+            admin.config_set("aof-load-truncated", value)
+            result = run("check", url, "--json")
+            report = json.loads(result.stdout)
+            assert (result.status, report["warnings"]) == (0, [])
+            assert ['"After a crash"' in hint for hint in report["hints"]] == hints
 
 
 def test_text_output_has_one_line_per_finding(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import cast
+from typing import Final, cast
 
 from redis import Redis
 from redis.cluster import RedisCluster
@@ -14,15 +14,20 @@ from redis.exceptions import RedisClusterException, ResponseError
 from .._health import RESOURCE
 from ..words import StoreFailed
 from ._connections import ClusterClient, ClusterConnections, Connections
-from ._durability import DurabilityOptions, Findings, Info, failover_risk, read_info, read_settings
+from ._durability import DurabilityOptions, Findings, Info, failover_risk, read_info, read_setting, read_settings
 from ._keys import Keys
 from ._library import OUTDATED, REVISION, load_library, read_revision
 from ._protocol import Query
+from ._replay import REPLAY_UNCHECKED
 from ._server import ServerState
 from ._wire import CommandBatch, Steps, pack
 
 # Commands that can destroy marks. Workers should not be permitted to run them.
 _DANGEROUS: tuple[tuple[bytes, ...], ...] = ((b"FLUSHALL",), (b"CONFIG", b"SET", b"appendonly", b"no"), (b"SHUTDOWN",))
+_TORN_AOF: Final = (
+    "aof-load-truncated is on, so after a crash, the next restart can lose acknowledged changes. Choose a remedy in "
+    '"After a crash" in `zkfence docs redis`'
+)
 
 
 class Deployed(StrEnum):
@@ -40,9 +45,12 @@ class ServerReport:
     findings: Findings
     library: int | None
     hints: Sequence[str]
+    routine_hints: Sequence[str]
 
     def warnings(self, replicas: int) -> Iterator[str]:
-        """Yield the risks that depend on how clients use the server."""
+        """Yield the risks that depend on how clients use the server, or that this user cannot check."""
+        if self.findings.may_not_probe and not self.findings.loses_on_restart:
+            yield REPLAY_UNCHECKED
         if risk := failover_risk(self.info, replicas):
             yield risk
         if self.library and self.library < REVISION:
@@ -54,13 +62,14 @@ def deploy(client: Redis | RedisCluster) -> Iterator[tuple[str, Deployed]]:
 
     Raises redis-py's errors, and `StoreFailed` if a server does not support functions.
     """
-    for name, master in _masters(client):
+    for name, master in _masters(client, DurabilityOptions.of(client, "asserted")):
         yield name, master.execute(_Deploy("", b""))
 
 
 def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, ServerReport]]:
-    for name, master in _masters(client):
-        yield name, master.execute(_Inspect("", b""))
+    options = DurabilityOptions.of(client, "asserted")
+    for name, master in _masters(client, options):
+        yield name, master.execute(_Inspect(options.database))
 
 
 def health_resources(client: Redis | RedisCluster, prefix: str) -> Iterable[str]:
@@ -75,8 +84,7 @@ def health_resources(client: Redis | RedisCluster, prefix: str) -> Iterable[str]
         return names
 
 
-def _masters(client: Redis | RedisCluster) -> Iterator[tuple[str, Connections]]:
-    options = DurabilityOptions("asserted")
+def _masters(client: Redis | RedisCluster, options: DurabilityOptions) -> Iterator[tuple[str, Connections]]:
     connections: Connections | ClusterConnections = (
         ClusterConnections(client, options)
         if isinstance(client, RedisCluster)
@@ -110,15 +118,20 @@ class _Deploy(Query[Deployed]):
 
 
 class _Inspect(Query[ServerReport]):
+    def __init__(self, database: int) -> None:
+        super().__init__("", b"")
+        self._database = database
+
     def steps(self, server: ServerState, *, new_connection: bool) -> Steps[ServerReport]:
         info = yield from read_info()
-        findings = yield from read_settings(info)
+        findings = yield from read_settings(info, self._database)
         try:
             revision = yield from read_revision("")
         except ResponseError:
             revision = None
         hints = yield from _hints()
-        return ServerReport(info, findings, revision, hints)
+        loads_torn_aof = (yield from read_setting("aof-load-truncated")) == "yes"
+        return ServerReport(info, findings, revision, hints, [_TORN_AOF] if loads_torn_aof else [])
 
 
 def _hints() -> Steps[Sequence[str]]:

@@ -57,8 +57,8 @@ class RedisReceiver(Receiver):
         data key that is not a string is never overwritten: the request raises `StoreFailed`.
     :param durability: with ``"verify"``, each new connection checks that the server is a master and persists every
         write (``zkfence docs redis``), waiting up to 5 seconds for a new server's first append-only file. Unsafe
-        settings raise `UnsafeStore`. Hidden settings, or more connected replicas than ``replicas``, cause an
-        `UnverifiedStore` warning. ``"asserted"`` skips these checks.
+        settings raise `UnsafeStore`. Hidden settings, a default user whose restrictions make a restart lose changes, or
+        more connected replicas than ``replicas`` cause an `UnverifiedStore` warning. ``"asserted"`` skips these checks.
     :param replicas: how many replicas must confirm each claim and change. They confirm it on disk (``WAITAOF``), or in
         memory (``WAIT``) before Redis 7.2 or if the master has no append-only file. A failover can lose acknowledged
         writes unless you wait for all replicas.
@@ -81,7 +81,7 @@ class RedisReceiver(Receiver):
                 f"client must be a redis.Redis or redis.cluster.RedisCluster, got {kind}. "
                 "For a URL, call RedisReceiver(redis.from_url(url, socket_timeout=5))"
             )
-        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
+        self._options = DurabilityOptions.of(client, durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
         self._client = client
         self._connections: Connections | ClusterConnections = (
@@ -92,7 +92,10 @@ class RedisReceiver(Receiver):
 
     @property
     def durability(self) -> Durability:
-        """``"verified"``, ``"asserted"``, or ``"unverified"`` if the settings are hidden or not yet checked."""
+        """The result of the server checks: ``"verified"``, ``"unverified"``, or ``"asserted"`` if you disabled them.
+
+        It is ``"unverified"`` before the first check, and if any master hides its settings or loses changes on restart.
+        """
         return self._options.durability
 
     @property
@@ -113,6 +116,7 @@ class RedisReceiver(Receiver):
                 master.execute(check)
         except (RedisError, ReceiverError) as error:
             check.fail(error)
+        self._options.keep_only(check.servers)
         self._execute(CheckNoClusterFloors(self._prefix))
         return self.durability
 

@@ -51,7 +51,7 @@ class RedisReceiver(Receiver):
                 f"client must be a redis.asyncio.Redis or redis.asyncio.RedisCluster, got {kind}. "
                 "For a URL, call RedisReceiver(redis.asyncio.from_url(url, socket_timeout=5))"
             )
-        self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
+        self._options = DurabilityOptions.of(client, durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
         self._client = client
         self._connections: Connections | ClusterConnections = (
@@ -78,6 +78,7 @@ class RedisReceiver(Receiver):
                 await master.execute(check)
         except (RedisError, ReceiverError) as error:
             check.fail(error)
+        self._options.keep_only(check.servers)
         await self._execute(CheckNoClusterFloors(self._prefix))
         return self.durability
 

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 from redis.exceptions import AskError, NoPermissionError, NoScriptError, ResponseError
 
-from ._durability import DurabilityOptions, Info, check_durability, read_info, version
+from ._durability import DurabilityOptions, Info, check_durability, read_info, read_settings, version
 from ._library import NAME, SCRIPTS, WITH_FLOORS, Script, load_functions
 from ._wire import CommandBatch, Responses, Steps, pack
 
@@ -26,6 +26,8 @@ class ServerState:
     def __init__(self, options: DurabilityOptions) -> None:
         self._options = options
         self._run_id: str | None = None
+        # The run id of the server that denied ACL DRYRUN. It is not queried again, because it logs every denial.
+        self._denied_by: str | None = None
         self._has_functions: bool | None = None  # None until checked
         self._outdated = False  # the library may ignore floors and cannot be replaced
         self.use_waitaof = False
@@ -36,15 +38,18 @@ class ServerState:
         Raises `UnsafeStore` for unsafe settings, and `StoreFailed` if an unrelated library has the same name.
         """
         info: Info = {}
-        if self._options.durability != "asserted" or self._options.replicas:
+        if not self._options.is_asserted or self._options.replicas:
             info = yield from read_info()
             run_id = info.get("run_id")
             same = run_id is not None and run_id == self._run_id and not force
             self._run_id = None  # stays unset if the check fails
             # WAITAOF fails on a master without an append-only file, which only durability="asserted" allows.
             self.use_waitaof = version(info) >= _WAITAOF_SINCE and info.get("aof_enabled") != "0"
-            if self._options.durability != "asserted":
-                yield from check_durability(resource, info, self._options)
+            if not self._options.is_asserted:
+                findings = yield from read_settings(info, self._options.database, probe=run_id != self._denied_by)
+                if findings.may_not_probe:
+                    self._denied_by = run_id
+                check_durability(resource, self, info, findings, self._options)
             if not same:
                 self._has_functions = yield from load_functions(resource)
             self._run_id = run_id

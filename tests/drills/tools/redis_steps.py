@@ -16,7 +16,7 @@ def shell_for(server, executable, backup):
         addresses[f"-h {host}"] = f"-h {server.host} -p {server.port}"
     addresses["sleep 1"] = "sleep 0.1"
     if executable:
-        addresses["redis-check-rdb"] = executable.removesuffix("server") + "check-rdb"
+        addresses["redis-check-"] = executable.removesuffix("server") + "check-"
     return Operator(addresses).run
 
 

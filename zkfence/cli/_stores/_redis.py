@@ -79,7 +79,7 @@ class RedisStore(StoreAdapter):
 
     def inspect(self) -> StoreReport:
         """Check that the server, or every cluster master, has durable settings and that the user can claim."""
-        from zkfence_receivers._redis import _admin
+        from zkfence_receivers._redis import _admin, _replay
 
         found = StoreReport(self.url.where, {})
         with _connect(self) as client:
@@ -88,7 +88,10 @@ class RedisStore(StoreAdapter):
                 if not self._asserted:
                     found.problems.extend(f"{name}: {text}" for text in survey.findings.problems)
                     found.unknown.extend(f"{name}: cannot read {text}" for text in survey.findings.unknown)
+                    if survey.findings.loses_on_restart:
+                        found.unknown.append(f"{name}: {_replay.REPLAY_LOSS}")
                 found.hints.extend(f"{name}: {text}" for text in survey.hints)
+                found.routine_hints.extend(f"{name}: {text}" for text in survey.routine_hints)
                 found.warnings.extend(
                     f"{name}: {text}" for text in survey.warnings(self.url.options.get("replicas", 0))
                 )
