@@ -28,5 +28,9 @@ def test_failed_resend_has_warning(tmp_path, send):
         assert "may have been applied" in note
 
 
-def test_advice_to_resend_warns_against_restarting_job():
-    assert "do not restart the job" in str(OutcomeUnknown("r", stamp(7), "timeout"))
+@pytest.mark.parametrize(("op", "block"), [(1, False), (1, True), (None, False), (None, True)])
+def test_advice_is_to_claim_before_checking_and_not_to_restart_the_job(op, block):
+    message = str(OutcomeUnknown("r", stamp(7, op), "timeout", block=block))
+    assert "claim" in message
+    assert message.endswith("If that fails, do not restart the job: the first attempt may have been applied")
+    assert "restart" not in str(OutcomeUnknown("r", stamp(7, op), "timeout", claiming=True))

@@ -277,7 +277,7 @@ class AlreadyApplied(ReceiverError):
         self.stamp = stamp
 
 
-IF_RESEND_FAILS = ". If the resend fails, do not restart the job: the first attempt may have been applied"
+UNNUMBERED_ADVICE = "do not send it again, because it has no request number; acquire the lock again, claim, and read"
 
 
 class OutcomeUnknown(ReceiverError):
@@ -290,13 +290,14 @@ class OutcomeUnknown(ReceiverError):
       it at most once. Alternatively, claim again and then read the resource. The new claim makes the store reject the
       original write, which could otherwise still arrive after the read.
     - A change whose stamp has no request number: do not resend it, because the store cannot recognize the duplicate.
-      Read the resource instead.
-    - A ``transaction()`` block: check whether its changes were committed before you repeat it.
+      Acquire the lock again and claim, so that the change can no longer arrive, and read the resource.
+    - A ``transaction()`` block: claim again, which waits for a COMMIT in progress, and check in a new block whether it
+      was committed.
     - A Redis script or pipeline: pass this error as ``retry=`` to ``run_script()``, or call the pipeline's
       ``resend()``, unless the message advises against it.
 
-    If a resend fails, do not restart the job, even after a `RetryableError`: the first attempt may have been applied.
-    Claim again and read to find out.
+    If a resend fails, or the claim or read that checks the outcome, do not restart the job, even after a
+    `RetryableError`: the first attempt may have been applied. Raise this error again, so that your retry loop stops.
     """
 
     # Set only for a Redis script or pipeline, which can span several resources. It maps each resource to the stamp that
@@ -314,15 +315,17 @@ class OutcomeUnknown(ReceiverError):
         if advice:
             what = "the change"
         elif block:
-            what, advice = "the block", "check whether its changes were committed before you retry"
+            what = "the block"
+            advice = "claim again, which waits for a COMMIT in progress, and check in a new block whether it committed"
         elif claiming:
             what, advice = "the claim", "claim again"
         elif not is_numbered(stamp):
-            what, advice = "the change", "do not send it again, because it has no request number; read the resource"
+            what, advice = "the change", UNNUMBERED_ADVICE
         else:
             what = f"request {stamp.op}"
             advice = "send the same payload again with the stamp of this error, or claim again and read the resource"
-            advice += IF_RESEND_FAILS
+        if what != "the claim":
+            advice += ". If that fails, do not restart the job: the first attempt may have been applied"
         super().__init__(
             resource,
             f"{resource!r}: no confirmation from the store ({reason}). Whether {what} was applied is unknown; {advice}",
