@@ -14,7 +14,11 @@ IDENTIFIER = "zkfence"
 @contextmanager
 def both_locks(zk: zkfence.Client, name: str) -> Iterator[zkfence.Grant]:
     """Acquire both locks (step 1, while old workers remain). Always take the old lock first to avoid deadlock."""
-    with zk.Lock(f"/locks/{name}", IDENTIFIER), zkfence.FencedLock(zk, name) as grant:
+    old = zk.Lock(f"/locks/{name}", IDENTIFIER)
+    with old, zkfence.FencedLock(zk, name) as grant:
+        # If the session expires during the wait, FencedLock queues again, but the old lock is lost without an error.
+        if not zk.exists(f"{old.path}/{old.node}"):
+            raise zkfence.LockLost(name, "the old lock expired")
         yield grant
 
 

@@ -26,10 +26,10 @@ def start_process(**_: object) -> None:
     signals.worker_process_shutdown.connect(lambda **_: stop_metrics(), weak=False)
 
 
-def post(url: str, key: str, body: object) -> int:
+def post(url: str, key: str, body: object, accept: int = 200) -> int:
     headers = {"Idempotency-Key": key}
     response = urllib3.request("POST", url, json=body, headers=headers, timeout=120)
-    if response.status >= 300 and response.status != 402:  # 402: payment declined
+    if response.status >= 300 and response.status != accept:
         raise HTTPError(f"{url}: {response.status}")
     return response.status
 
@@ -57,7 +57,8 @@ def pay(order_id: int) -> None:
                 return  # an earlier attempt has finished
             charge = {"order": order_id, "cents": order.cents}
 
-        status = post(os.environ["PAYMENT_URL"], f"pay-{name}", charge)  # slow
+        url = os.environ["PAYMENT_URL"]
+        status = post(url, f"pay-{name}", charge, accept=402)  # slow
 
         with store.transaction(name, grant, session):
             order.state = "declined" if status == 402 else "paid"

@@ -22,6 +22,7 @@ PATH = "/locks/report-7"
 def documented(text: str, **names: object) -> dict[str, object]:
     """Run the page's block that contains ``text``, with the replacement that the page prescribes for Curator."""
     [code] = [block for block in BLOCKS if text in block]
+    code = "\n".join(line for line in code.splitlines() if "zkfence.connect" not in line)
     exec(code.replace("zk.Lock(", "CuratorLock(zk, "), names)
     return names
 
@@ -117,7 +118,7 @@ def test_migration_and_rollback(zk, zookeeper, curator):
         documented(text, zk=zk, zkfence=zkfence, CuratorLock=CuratorLock, print=report)
 
     reports = []
-    step('with CuratorLock(zk, "', report=lambda *_: reports.append(curator.acquire(path="/locks/report-8")))
+    step("old.node", report=lambda *_: reports.append(curator.acquire()))
     assert reports == [False]
 
     assert curator.acquire()

@@ -12,6 +12,9 @@ import pytest
 import zkfence
 from examples.leaving_kazoo import both_locks, close_old_lock, new_lock, old_workers
 
+from ..tools.sessions import end_session
+from ..tools.waiting import eventually
+
 Take = Callable[[zkfence.Client, str], AbstractContextManager[object]]
 
 
@@ -48,3 +51,17 @@ def test_kazoo_workers_are_listed_and_blocked_once_old_lock_is_closed(
     assert not zk.Lock("/locks/prices", "old").acquire(blocking=False)
     with new_lock(zk, "prices"):
         pass
+
+
+def test_worker_whose_session_expires_between_the_locks_does_not_start(zk, other_zk, zookeeper):
+    def work():
+        with both_locks(zk, "prices"):
+            pass
+
+    with ThreadPoolExecutor(1) as pool:
+        with (lock := new_lock(other_zk, "prices")):
+            worker = pool.submit(work)
+            eventually(lambda: len(lock.contenders()) == 2, "the worker waits for the new lock")
+            end_session(zk, zookeeper.partition("/")[0])
+        with pytest.raises(zkfence.LockLost, match="old lock"):
+            worker.result()

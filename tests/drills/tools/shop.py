@@ -23,13 +23,17 @@ def is_declined(order: int) -> bool:
 
 
 class Providers(ThreadingHTTPServer):
-    """A payment and a mail service that deduplicate by idempotency key. Charges of ``slow`` orders hang."""
+    """A payment and a mail service that deduplicate by idempotency key. Charges of ``slow`` orders hang.
+
+    The first email is rejected.
+    """
 
     def __init__(self, slow: set[int]) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.slow = slow
         self.resume = threading.Event()
+        self.has_rejected_mail = False
         self.calls: list[tuple[str, str, dict]] = []
 
     def effects(self, path: str) -> dict[int, list[dict]]:
@@ -44,6 +48,10 @@ class Providers(ThreadingHTTPServer):
 class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/mail" and not self.server.has_rejected_mail:  # only from the payment service is 402 a result
+            self.server.has_rejected_mail = True
+            self.send_error(402)
+            return
         self.server.calls.append((self.path, self.headers["Idempotency-Key"], body))
         if body["order"] in self.server.slow:
             self.server.resume.wait()
