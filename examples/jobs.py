@@ -22,12 +22,12 @@ def run_pending_jobs(
         if grant is None:
             continue
         with grant:
-            claimed = store.claim(name, grant)  # earlier holders can no longer store a result
-            task = database.execute("SELECT task FROM jobs WHERE id = %s AND result IS NULL", [job]).fetchone()
+            with store.transaction(name, grant) as connection:  # afterwards, earlier holders cannot store a result
+                task = connection.execute("SELECT task FROM jobs WHERE id = %s AND result IS NULL", [job]).fetchone()
             if task is None:
                 continue  # another worker has finished the job
             result = work(task[0])  # may take hours; no transaction is open
-            with claimed.transaction() as connection:
+            with store.transaction(name, grant) as connection:
                 connection.execute("UPDATE jobs SET result = %s WHERE id = %s", [result, job])
 
 

@@ -254,9 +254,10 @@ class Outbox:
         """Send entries whenever this process is the leader, until ``leadership`` is stopped.
 
         ``leadership`` is a ``zkfence.Leadership`` on the same lock in every process. ``send`` delivers one entry. It
-        should set a timeout and use ``entry.key`` as the idempotency key. Its return value is stored as the response:
-        bytes and ``None`` unchanged, anything else as text. For a `concurrent.futures.Future`, the relay waits for
-        the result.
+        should set a timeout and use ``entry.key`` as the idempotency key. The entry counts as delivered when it
+        returns, so it must wait for the destination's confirmation. Its return value is stored as the response: bytes
+        and ``None`` unchanged, anything else as text. For a `concurrent.futures.Future`, the relay waits for the
+        result.
 
         If ``send`` raises (even a `BaseException` such as ``gevent.Timeout``), the entry is retried with exponential
         backoff, from 1 second up to about an hour. Only later entries of the same resource wait for it. After ``tries``

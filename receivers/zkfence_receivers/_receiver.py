@@ -81,8 +81,9 @@ class Receiver(ABC):
         """Durably record the grant's token in the store, and return a handle for reading and writing.
 
         After the claim, no older token can write to ``resource``. Claim before you read, so that a previous holder
-        cannot change what you have read. In another process, pass ``grant.delegate()`` as the grant. A numbered `Stamp`
-        can claim only once.
+        cannot change what you have read. Read SQL tables inside a ``transaction()`` block, because a claim refreshes
+        neither an open snapshot nor an ORM's objects. In another process, pass ``grant.delegate()`` as the grant. A
+        numbered `Stamp` can claim only once.
 
         Raises `StaleToken` if a newer holder has claimed the resource, `TokenRegressed` if the token is too low
         although there was no newer holder, `WrongLock` if the resource belongs to another lock, and `Unfenced` if it

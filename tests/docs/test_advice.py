@@ -1,0 +1,79 @@
+"""The patterns that the manual advises lose and double nothing after a failed job, a rerun or a stale holder."""
+
+import sqlite3
+from contextlib import closing, nullcontext
+from types import SimpleNamespace
+
+import psycopg
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from zkfence_receivers import FileReceiver, PostgresReceiver, SqliteReceiver, StaleToken
+from zkfence_receivers.conformance import Grant
+
+from ..tools.pages import ROOT, blocks
+
+pytestmark = pytest.mark.slow
+
+
+def run_block(page, text, token, changes, **names):
+    """Run the page's block that contains ``text``. Its lock grants ``token``, and is never known to be lost."""
+    [code] = [block.code for block in blocks(ROOT / "docs" / page) if text in block.code]
+    for old, new in changes.items():
+        assert old in code
+        code = code.replace(old, new)
+    locks = SimpleNamespace(FencedLock=lambda *_: nullcontext(Grant(token)))
+    exec(code, {"zkfence": locks, "zk": None, **names})
+
+
+@pytest.mark.parametrize("file_mode", [0o600, 0o444])
+@pytest.mark.parametrize("columns", [["day"], ["city", "day"]])
+def test_dataset_keeps_other_partitions_once(tmp_path, file_mode, columns):
+    import pandas as pd
+
+    def job(token, day, amount, meanwhile=lambda: None):
+        def tail(_):
+            meanwhile()
+            return pd.DataFrame({"city": ["New York"], "day": [day], "amount": [amount]})
+
+        frame = SimpleNamespace(tail=tail)
+        run_block("large-data.md", "rewritten", token, {'["day"]': repr(columns)}, store=store, frame=frame)
+
+    def amounts():
+        return sorted(pd.read_parquet(store.snapshot("sales").path).amount)
+
+    with FileReceiver(tmp_path / "store", file_mode=file_mode) as store:
+        job(1, "1 May", 10)
+        job(2, "2 May", 20)
+        job(3, "2 May", 21)
+        assert amounts() == [10, 21]
+        with pytest.raises(ZeroDivisionError):
+            job(4, "2 May", 0, meanwhile=lambda: 1 / 0)
+        with pytest.raises((StaleToken, FileNotFoundError)):
+            job(5, "2 May", 0, meanwhile=lambda: job(6, "2 May", 22))
+        assert amounts() == [10, 22]
+
+
+@pytest.mark.parametrize("database", ["postgres", "sqlite"])
+def test_slow_work_in_two_blocks_ignores_the_workers_older_snapshot(request, tmp_path, database):
+    def job(token, meanwhile=lambda: None):
+        changes = {"2 * amount": "meanwhile() or amount + 1", "%s": "?" if database == "sqlite" else "%s"}
+        run_block("postgres.md", "forecast", token, changes, store=store, meanwhile=meanwhile)
+
+    if database == "postgres":
+        dsn = make_conninfo(
+            request.getfixturevalue("postgres"), options=r"-cdefault_transaction_isolation=repeatable\ read"
+        )
+        store, own = PostgresReceiver(dsn), psycopg.connect(dsn)
+        store.migrate()
+    else:
+        store, own = SqliteReceiver(tmp_path / "shop.db"), sqlite3.connect(tmp_path / "shop.db")
+    with store, closing(own):
+        own.execute("CREATE TABLE stock AS SELECT 7 AS item, 0 AS amount UNION SELECT 8, 0 UNION SELECT 9, 0")
+        own.commit()
+        for (token,) in own.execute("SELECT item FROM stock ORDER BY item"):
+            job(token)
+        with pytest.raises(StaleToken):
+            job(10, meanwhile=lambda: job(11))
+        own.rollback()
+        assert own.execute("SELECT amount FROM stock WHERE item = 7").fetchone() == (4,)
