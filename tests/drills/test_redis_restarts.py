@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from tests.receivers.redis.tools.named_users import PASSWORD, NamedUsersRedis, skip_if_fixed
+from tests.receivers.redis.tools.wire import valkey
 from tests.tools.waiting import eventually
 from zkfence_receivers import RedisReceiver, StaleToken, UnverifiedStore
 from zkfence_receivers.conformance import Grant
@@ -156,6 +157,14 @@ def test_work_that_was_redone_after_a_loss_is_not_doubled(cleanup, executable, r
     assert (spare.client.scard("orders"), spare.client.get("sold")) == (20, b"30")
 
 
+def test_restriction_to_one_database_is_lifted(cleanup):
+    site = Site(cleanup, valkey(), "off ~* +@all db=0")
+    site.sell(range(20))
+    site.check(status=3)
+    site.rewrite_and_grant()
+    site.assert_intact(20)
+
+
 @pytest.mark.parametrize("login", ["--user ADMIN", "--user default"])
 def test_operator_who_is_logged_in_as_the_default_user_is_not_locked_out(cleanup, executable, login):
     site = Site(cleanup, executable, "on nopass ~* +@all -restore")
@@ -176,7 +185,7 @@ def test_rewrite_after_a_crash_keeps_later_writes(healthy):
     healthy.server.restart()
     healthy.sell(range(20, 30))
 
-    healthy.check()
+    assert healthy.dropped() == 0
     healthy.run(REWRITE)
     healthy.server.restart()
     healthy.assert_intact(30)

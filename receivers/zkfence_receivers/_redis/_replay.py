@@ -17,9 +17,9 @@ from ._wire import Responses, pack
 _PROCEDURE: Final = '"The default user" in `zkfence docs redis`'
 # This omits the ACL rule, because applying only that can double work or give connected clients full rights.
 REPLAY_LOSS: Final = (
-    "a restart of this Redis server loses acknowledged changes, or has already lost some, because it replays its "
-    "append-only file with the restricted permissions of its default user. Before you restart or upgrade it, or change "
-    f"that user, follow {_PROCEDURE}"
+    "a restart of this Redis server loses acknowledged changes, or has already lost some. The usual cause is that it "
+    "replays its append-only file with the permissions of a restricted default user. Before you restart or upgrade it, "
+    f"or change that user, follow {_PROCEDURE}"
 )
 REPLAY_UNCHECKED: Final = (
     "this user cannot run ACL DRYRUN, so it is unknown whether a restart loses acknowledged changes. An administrator "
