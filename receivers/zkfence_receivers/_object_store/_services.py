@@ -108,7 +108,8 @@ def _is_minio(list_objects: Callable[..., Mapping[str, Any]], impossible: str) -
     try:
         page = list_objects(Prefix=impossible, MaxKeys=1)
     except CallFailed as failed:
-        # If a response is not an S3 error, boto3 reports its status as the code, or none. Some services deny that way.
+        # For a response that is not an S3 error, such as a firewall's page, boto3's code is the status or empty.
+        # A bare 403 may come from the service itself, if the client may not list.
         is_s3_error = failed.code == "403" or not (failed.code.isdigit() or failed.code == "")
         is_outage = failed.kind is FailureKind.TRANSIENT and failed.code not in ("InternalError", "NotImplemented")
         if is_outage or not is_s3_error:
