@@ -19,6 +19,13 @@ pytest.register_assert_rewrite("tests.drills.tools")
 
 from .tools.bank import Bank  # noqa: E402
 from .tools.ledgers import Ledger, PostgresLedger  # noqa: E402
+from .tools.new_servers import ZooKeeper  # noqa: E402
+
+
+@pytest.fixture(scope="module")
+def new_zookeeper():
+    with ExitStack() as stack:
+        yield ZooKeeper(stack)
 
 
 @pytest.fixture

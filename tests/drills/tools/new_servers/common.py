@@ -1,0 +1,44 @@
+"""What the set-up pages share: running their blocks, and the certificates."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import socket
+import tempfile
+from contextlib import closing, suppress
+from functools import cache
+from pathlib import Path
+
+import psycopg
+import redis
+
+from tests.tools.waiting import TIMEOUT
+from zkfence.testing import LocalPostgres
+from zkfence.testing._installation import find_installation
+from zkfence_receivers.testing._process import ServerProcess, Workspace
+from zkfence_receivers.testing._redis import find_redis_server
+from zkfence_receivers.testing._server import free_ports
+
+from ..procedures import Operator, code_blocks
+
+
+def run_in(directory, block, addresses=None, *, status=0):
+    return Operator({"DIRECTORY": shlex.quote(str(directory)), **(addresses or {})}).run(
+        f"cd DIRECTORY || exit\n{block}", status=status
+    )
+
+
+def filled_in(page, heading, addresses):
+    """Return the configuration blocks of a section."""
+    return [Operator(addresses).filled_in(block) + "\n" for block in code_blocks(page, heading, "text")]
+
+
+@cache
+def certificates():
+    """Return the content of the two files that the page's openssl block creates for a machine."""
+    [block] = code_blocks("setup-zookeeper.md", "Create the certificates")
+    with tempfile.TemporaryDirectory() as directory:
+        run_in(directory, block, {"HOST": "localhost", "ADDRESS": "127.0.0.1"})
+        return {path.name: path.read_text() for path in Path(directory, "localhost").iterdir()}

@@ -1,0 +1,80 @@
+"""ZooKeeper as setup-zookeeper.md builds it."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import socket
+import tempfile
+from contextlib import closing, suppress
+from functools import cache
+from pathlib import Path
+
+import psycopg
+import redis
+
+from tests.tools.waiting import TIMEOUT
+from zkfence.testing import LocalPostgres
+from zkfence.testing._installation import find_installation
+from zkfence_receivers.testing._process import ServerProcess, Workspace
+from zkfence_receivers.testing._redis import find_redis_server
+from zkfence_receivers.testing._server import free_ports
+
+from ..procedures import Operator, code_blocks
+from .common import certificates, filled_in, run_in
+
+
+_NETTY = "/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar"  # as in the page's unit
+
+
+class ZooKeeper:
+    """The three servers of setup-zookeeper.md. ``secrets`` is the directory in which the operator works."""
+
+    PAGE = "setup-zookeeper.md"
+
+    def __init__(self, cleanup):
+        self._workspace = cleanup.enter_context(closing(Workspace("zookeeper")))
+        self.secrets = self._workspace.path / "secrets"
+        self.secrets.mkdir()
+        ports = free_ports(12)
+        self.plain_ports, self.tls_ports, self._peer_ports = ports[:3], ports[3:6], ports[6:]
+        found = find_installation()
+        self._java = [found.java, "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
+        self._java += ["-cp", f"{found.classpath}:{_NETTY}"]
+        servers = [self._start(index) for index in range(3)]
+        for server, port in zip(servers, self.plain_ports, strict=True):
+            server.wait_until_ready(lambda _, port=port: _has_quorum(port), 2 * TIMEOUT)
+        generate, create = code_blocks(self.PAGE, "Create the namespace")
+        self.run(generate)
+        assert "Created /zkfence" in self.run(create)
+
+    def run(self, block, *, status=0):
+        # Debian's libzookeeper-java lacks zkCli.sh, which only runs this class.
+        client = shlex.join([*self._java, "org.apache.zookeeper.ZooKeeperMain"])
+        addresses = {"/usr/share/zookeeper/bin/zkCli.sh": client, ":2181": f":{self.plain_ports[0]}"}
+        return run_in(self.secrets, block, addresses, status=status)
+
+    def _start(self, index):
+        server = ServerProcess(self._workspace, f"zk{index + 1}")
+        folder = server.folder
+        for name, content in certificates().items():
+            (folder / name).write_text(content)
+        (folder / "myid").write_text(f"{index + 1}\n")
+        addresses = {
+            f"ZK{each + 1}_ADDRESS:2888:3888": "127.0.0.1:{}:{}".format(*self._peer_ports[each::3]) for each in range(3)
+        }
+        addresses |= {"=2181": f"={self.plain_ports[index]}", "=2281": f"={self.tls_ports[index]}"}
+        addresses |= {"/etc/zookeeper": str(folder), "/var/lib/zookeeper": str(folder)}
+        addresses |= {"quorumListenOnAllIPs=true": ""}
+        settings, _unit = filled_in(self.PAGE, "Start the servers", addresses)
+        (folder / "zoo.cfg").write_text(settings + "secureClientPortAddress=127.0.0.1\n")  # instead of the firewall
+        server.start([*self._java, "org.apache.zookeeper.server.quorum.QuorumPeerMain", folder / "zoo.cfg"])
+        return server
+
+
+def _has_quorum(port):
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 10) as connection:
+        connection.sendall(b"srvr")
+        return b"Mode: " in b"".join(iter(lambda: connection.recv(4096), b""))
+    return False
