@@ -32,9 +32,10 @@ RELEASES: Final = {  # oldest first
     "0.5.9": "5f702645",
     "0.5.10": "f2d50749",
     "0.5.11": "8c9d253f",
+    "0.6.0": "f1d0ceed",
 }
 # These changed no stored format, Lua code, SQL routine or protocol, so their workers behave like their predecessor's.
-_SAME_PROTOCOLS: Final = {f"0.5.{patch}" for patch in range(2, 12)}
+_SAME_PROTOCOLS: Final = {f"0.5.{patch}" for patch in range(2, 12)} | {"0.6.0"}
 
 
 def since(release: str) -> list[str]:
