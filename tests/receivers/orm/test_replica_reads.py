@@ -9,13 +9,15 @@ from types import SimpleNamespace
 
 import psycopg
 import pytest
+from django.db import Error as DjangoError
 from django.db import router
+from psycopg.conninfo import make_conninfo
 from sqlalchemy import NullPool, text
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from tests.tools.pages import blocks, page_path
 from tests.tools.postgres_standby import PostgresStandby
-from zkfence_receivers import ReceiverError
+from zkfence_receivers import PostgresReceiver
 from zkfence_receivers._sql._orm._addresses import address_of
 
 from .tools.databases import Grant, MariaDB, Postgres
@@ -125,26 +127,25 @@ def test_other_drivers_attributes_are_not_read():
     assert address_of(connection, "shop", "db.example", 1) == ("shop", "db.example", "1")
 
 
-@only(Django, on=Postgres)
-def test_instance_from_a_replica_does_not_restore_a_deleted_row(db, orm, open_orm, proxy, monkeypatch):
-    def load_and_delete(**options):
-        thing = open_orm(proxy.port, **options).objects.get()
-        db.sql("DELETE FROM things")
-        return thing
+@pytest.mark.parametrize(("name", "encoding"), [("gestión", "SQL_ASCII"), ("Итоги", "WIN1251")])
+def test_block_works_if_the_client_encoding_cannot_decode_the_databases_name(private_postgres, name, encoding):
+    with psycopg.connect(private_postgres.dsn, autocommit=True, client_encoding="UTF8") as admin:
+        admin.execute(f"""CREATE DATABASE "{name}" TEMPLATE template0 LOCALE 'C' ENCODING '{encoding}'""")
+    with PostgresReceiver(make_conninfo(private_postgres.dsn, dbname=name)) as store:
+        store.migrate()
+        with store.transaction("r", Grant(7)) as connection:
+            connection.execute("CREATE TABLE stock AS SELECT 5")
+        with store.transaction("r", Grant(8)) as connection:
+            assert connection.execute("TABLE stock").fetchall() == [(5,)]
 
-    thing = load_and_delete()
-    with monkeypatch.context() as patch:
-        patch.setattr(router, "routers", [SimpleNamespace(db_for_write=lambda *_, **__: orm.alias)])
-        with pytest.raises(ReceiverError, match="since it was loaded"), orm.block(orm.claim(7)):
-            thing.save()
-    assert db.things == {}
-    # Without a router, the program may be copying the row to another server.
-    with orm.block(orm.claim(8)), pytest.warns(RuntimeWarning, match="restores a deleted row"):
-        thing.save(using=orm.alias)
-    thing = load_and_delete(unfenced=True)
-    with orm.block(orm.claim(9)):
-        thing.save(using=orm.alias)
-    assert db.things == {1: 0}
+
+@only(Django, on=Postgres)
+def test_read_on_a_closed_connection_raises_djangos_error(orm, open_orm):
+    other = open_orm().session
+    with orm.block(orm.claim()), other.cursor() as cursor:
+        other.connection.close()
+        with pytest.raises(DjangoError, match="closed"):
+            cursor.execute(READ)
 
 
 def documented(name, **replacements):

@@ -36,8 +36,12 @@ def address_of(connection: Any, database: object = None, host: object = None, po
     """
     connection = unwrapped(connection)
     packages = {kind.__module__.partition(".")[0] for kind in type(connection).__mro__}
-    if packages & {"psycopg", "psycopg2"}:
-        database, host = connection.info.dbname, connection.info.host
+    if packages & {"psycopg", "psycopg2"} and not connection.closed:
+        # psycopg decodes these names in the client encoding, although they were not written in that encoding.
+        with contextlib.suppress(UnicodeDecodeError):
+            host = connection.info.host
+        with contextlib.suppress(UnicodeDecodeError):
+            database = connection.info.dbname
         with contextlib.suppress(AssertionError, ValueError):  # psycopg before 3.2.8 fails if the port is empty
             port = connection.info.port
     elif "pymysql" in packages:
