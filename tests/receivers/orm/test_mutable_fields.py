@@ -26,6 +26,10 @@ class Report(models.Model):
         db_table = "reports"
 
 
+class Document(dict):
+    pass
+
+
 def attach(report):
     report.pdf.save("a.pdf", ContentFile(b"pdf"), save=False)
 
@@ -42,6 +46,7 @@ CASES = {
     "bytearray": ("blob", lambda: bytearray(b"ab"), overwrite_first_byte, "'b'"),
     "memoryview": ("blob", lambda: memoryview(bytearray(b"ab")), overwrite_first_byte, "'b'"),
     "defaultdict": ("data", lambda: defaultdict(list), lambda report: report.data["a"].append(1), "'[2]'"),
+    "dict subclass": ("data", lambda: Document(a=[]), lambda report: report.data["a"].append(1), "'[2]'"),
     "list in a tuple": ("data", lambda: ([],), lambda report: report.data[0].append(1), "'[2]'"),
 }
 
@@ -81,3 +86,22 @@ def test_file_is_attached_after_slow_work(db, orm, reports, first_block):
     with orm.block(orm.claim(8)):
         report.pdf.save("a.pdf", ContentFile(b"pdf"))
     assert reports.get().pdf.read() == b"pdf"
+
+
+@only(Django, on=Postgres)
+@pytest.mark.parametrize("change", [lambda _: None, attach], ids=["kept", "replaced"])
+def test_file_name_that_was_stored_with_update_is_no_conflict(db, orm, reports, change):
+    report, outdated = reports.create(id=1), reports.create(id=2)
+    for each in (report, outdated):
+        attach(each)
+        reports.filter(pk=each.pk).update(pdf=each.pdf.name)
+    db.take_over("UPDATE reports SET pdf = 'b.pdf' WHERE id = 2")
+
+    with orm.block(orm.claim(9)):
+        change(report)
+        report.data = "issued"
+        report.save()
+    assert reports.values_list("pdf", "data").get(pk=1) == (report.pdf.name, "issued")
+    with pytest.raises(ReceiverError, match=r"loaded \(pdf\)"), orm.block(orm.claim(10)):
+        change(outdated)
+        outdated.save()

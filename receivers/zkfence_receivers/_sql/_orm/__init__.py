@@ -11,7 +11,9 @@ the fence at the right points of one ORM's transaction. This package contains ev
   would overwrite newer values.
 - ``_sqlalchemy_history``: records when and how an object was loaded.
 - ``_sqlalchemy_compare``: compares an object with its row.
+- ``_django_values``: copies an instance's values, and compares them with its row.
 - ``_hooks``: the off switch and error handling for the listeners and patches that zkfence installs in an ORM.
+- ``_interrupts``: keeps error handling from swallowing a signal handler's exception.
 - ``_write_guard``: detects a block's writes on other connections, which are not fenced, and its reads from replicas.
 - ``_addresses``: identifies a connection's database and server.
 """

@@ -14,6 +14,7 @@ from .._after_commit import note_interrupted_commit, report_commit
 from .._job import Job
 from .._open_blocks import unwrapped
 from ._hooks import Hooks
+from ._interrupts import ignore_failure
 from ._write_guard import Guard
 
 WRONG_DRIVER: Final = (
@@ -199,9 +200,9 @@ def stale_object(resource: str, instance: object, key: object, fields: Iterable[
 
 def same_value(one: object, other: object) -> bool:
     """Return whether two values are equal, including NaN, arrays and objects without ``__eq__``."""
-    with contextlib.suppress(Exception):
+    with ignore_failure:
         if one == other:
             return True
-    with contextlib.suppress(Exception):
+    with ignore_failure:
         return pickle.dumps(one) == pickle.dumps(other)
     return False

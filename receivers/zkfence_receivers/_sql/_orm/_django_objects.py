@@ -7,34 +7,28 @@ every instance.
 from __future__ import annotations
 
 import contextlib
-import copy
 import functools
 import inspect
 import itertools
-import json
-import pickle
 import time
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextvars import ContextVar
-from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any, Final
 
 import django
 from django.db import connections, models, router
-from django.db.models.fields.files import FieldFile
 from django.db.models.signals import post_init, post_save, pre_save
 
+from ...words import ReceiverError
 from .._job import Job
-from ._block import same_value, stale_object
+from ._block import stale_object
+from ._django_values import copy_values, has_changed
 from ._hooks import DJANGO, enabled
+from ._interrupts import ignore_failure
 
 blocks: Final[dict[Any, SavedObjects]] = {}  # open blocks, keyed by Django connection
 _queried_at: Final = ContextVar("zkfence_queried_at", default=0.0)  # set while instances are built from a row
-
-
-class _Frozen(bytes):
-    """A pickled snapshot of a standard container, unaffected by later in-place changes."""
 
 
 class _Snapshot:
@@ -48,36 +42,6 @@ class _Snapshot:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return tuple, ()  # pickle as an empty tuple, so that cached instances can be loaded without zkfence
-
-
-def _values(instance: Any) -> dict[str, Any]:
-    values: dict[str, Any] = vars(instance).copy()
-    del values["_state"]
-    if any(map(_changes_in_place, map(type, values.values()))):
-        for field in instance._meta.concrete_fields:
-            kind: type = type(values.get(field.attname))
-            if _changes_in_place(kind):
-                with contextlib.suppress(Exception):
-                    values[field.attname] = _detached(values[field.attname])
-    return values
-
-
-@functools.lru_cache(maxsize=1024)
-def _changes_in_place(kind: type) -> bool:
-    """Cover the values of Django's JSON, array, hstore, binary, file, image, geometry and raster fields."""
-    is_spatial = hasattr(kind, "ewkb") or hasattr(kind, "geotransform")  # importing those classes would need GDAL
-    return is_spatial or issubclass(kind, (dict, list, tuple, bytearray, memoryview, FieldFile))
-
-
-def _detached(value: Any) -> object:
-    if isinstance(value, memoryview):
-        return value if value.readonly else bytes(value)
-    if type(value).__module__ in ("builtins", "collections"):
-        return _Frozen(pickle.dumps(value))  # much faster than deepcopy(), but other classes may fail to unpickle
-    if hasattr(type(value), "geotransform"):  # a raster can be neither copied cheaply nor compared
-        return value.srid, value.geotransform, [bytes(band.data(as_memoryview=True)) for band in value.bands]
-    # A deep copy of a FieldFile would include its whole instance.
-    return copy.copy(value) if isinstance(value, FieldFile) else copy.deepcopy(value)
 
 
 def _loaded(instance: Any) -> _Snapshot | None:
@@ -104,7 +68,7 @@ def _record(instance: Any, names: Collection[str] | None, now: _Snapshot) -> Non
 
 @DJANGO.contained
 def _after_load(instance: Any, names: Collection[str] | None = None, **_: object) -> None:
-    _record(instance, names, _Snapshot(_values(instance), _queried_at.get() or time.monotonic()))
+    _record(instance, names, _Snapshot(copy_values(instance), _queried_at.get() or time.monotonic()))
 
 
 def _with_query_time(plain_iter: Callable[..., Iterator[Any]]) -> Callable[..., Iterator[Any]]:
@@ -164,7 +128,7 @@ class SavedObjects:
 
     def snapshot_on_commit(self, instance: Any, names: Collection[str] | None) -> None:
         self._connection.on_commit(
-            SnapshotHook(DJANGO.contained(_record), instance, names, _Snapshot(_values(instance), time.monotonic()))
+            SnapshotHook(DJANGO.contained(_record), instance, names, _Snapshot(copy_values(instance), time.monotonic()))
         )
 
     def check(self, instances: Sequence[Any], names: Collection[str] | None) -> None:
@@ -175,11 +139,15 @@ class SavedObjects:
             if self._predates_claim(each)
             and (fields := set(_fields(each, names)) - self._saved.get(each._state, set()))
         }
-        if old and (conflicts := self._conflicts(old, self._connection)):
+        if old and (conflicts := _conflicts(old, _read_rows(old, self._connection), self._connection)):
             # Recheck on a second connection, which does not see the block's own update() calls.
             self._second_connection = self._second_connection or self._connection.copy()
-            for instance, fields in self._conflicts(conflicts, self._second_connection).items():
-                raise stale_object(self._job.resource, instance, instance.pk, (field.name for field in fields))
+            resource, rows = self._job.resource, _read_rows(conflicts, self._second_connection)
+            for instance, fields in _conflicts(conflicts, rows, self._connection).items():
+                if rows[instance] is None and instance._state.db != self._connection.alias:
+                    premise = "The routers allow relations between the two, as for a replica, so"
+                    raise ReceiverError(resource, f"{resource!r}: {_missing_row(instance, premise)}")
+                raise stale_object(resource, instance, instance.pk, (field.name for field in fields))
 
     def _predates_claim(self, instance: Any) -> bool:
         if instance._state.adding or instance.pk is None:
@@ -196,31 +164,38 @@ class SavedObjects:
         same_row = loaded.values.get(instance._meta.pk.attname, instance.pk) == instance.pk
         return bool(same_row and loaded.time < self._job.claimed_at)
 
-    def _conflicts(self, written: dict[Any, set[Any]], connection: Any) -> dict[Any, set[Any]]:
-        """Return, for each instance, the ``written`` fields whose stored values have changed since it was loaded."""
-        model = type(next(iter(written)))
-        primary = getattr(model._meta, "pk_fields", [model._meta.pk])
-        names = list({field.attname for fields in (primary, *written.values()) for field in fields})
-        query = model._base_manager.filter(pk__in=[each.pk for each in written]).query
-        # Call values_list() on a plain QuerySet, not on the model's own class of QuerySet. django-modeltranslation
-        # overrides that method to select other columns, which would no longer match ``names``.
-        compiler = models.QuerySet(model, query).values_list(*names).query.get_compiler(connection=connection)
-        # Run the SQL on a cursor directly. Query caches patch the compiler's execute_sql(), and a cached result could
-        # hide the change that this check looks for.
-        with connection.cursor() as cursor:
-            cursor.execute(*compiler.as_sql())
-            found = [dict(zip(names, row, strict=True)) for row in compiler.results_iter([cursor.fetchall()])]
-        rows = {tuple(row[field.attname] for field in primary): row for row in found}
-        conflicts = {}
-        for instance, fields in written.items():
-            row = rows.get(tuple(field.to_python(getattr(instance, field.attname)) for field in primary))
-            if row is not None:
-                fields = {field for field in fields if _has_changed(field, instance, row[field.attname])}
-            elif _is_copied(instance, connection):
-                continue
-            if fields:
-                conflicts[instance] = fields
-        return conflicts
+
+def _read_rows(written: dict[Any, set[Any]], connection: Any) -> dict[Any, Any]:
+    """Return, for each instance, the stored values of its ``written`` fields, or ``None`` if it has no row."""
+    model = type(next(iter(written)))
+    primary = getattr(model._meta, "pk_fields", [model._meta.pk])
+    names = list({field.attname for fields in (primary, *written.values()) for field in fields})
+    query = model._base_manager.filter(pk__in=[each.pk for each in written]).query
+    # Call values_list() on a plain QuerySet, not on the model's own class of QuerySet. django-modeltranslation
+    # overrides that method to select other columns, which would no longer match ``names``.
+    compiler = models.QuerySet(model, query).values_list(*names).query.get_compiler(connection=connection)
+    # Run the SQL on a cursor directly. Query caches patch the compiler's execute_sql(), and a cached result could
+    # hide the change that this check looks for.
+    with connection.cursor() as cursor:
+        cursor.execute(*compiler.as_sql())
+        found = [dict(zip(names, row, strict=True)) for row in compiler.results_iter([cursor.fetchall()])]
+    rows = {tuple(row[field.attname] for field in primary): row for row in found}
+    return {
+        each: rows.get(tuple(field.to_python(getattr(each, field.attname)) for field in primary)) for each in written
+    }
+
+
+def _conflicts(written: dict[Any, set[Any]], rows: dict[Any, Any], target: Any) -> dict[Any, set[Any]]:
+    """Return, for each instance, the ``written`` fields whose stored values have changed since it was loaded."""
+    conflicts = {}
+    for instance, fields in written.items():
+        if (row := rows[instance]) is not None:
+            fields = {field for field in fields if has_changed(field, instance, row[field.attname])}
+        elif _is_copied(instance, target):
+            continue
+        if fields:
+            conflicts[instance] = fields
+    return conflicts
 
 
 def _is_copied(instance: Any, target: Any) -> bool:
@@ -230,46 +205,34 @@ def _is_copied(instance: Any, target: Any) -> bool:
     source = connections.settings.get(alias, {})
     if source.get("NAME") != target.settings_dict["NAME"] or source.get("ZKFENCE_UNFENCED"):
         return True
-    if router.db_for_write(type(instance), instance=instance) == target.alias:
-        return False  # the routers treat the source as a replica
-    warnings.warn(
-        f"this {type(instance).__name__} was loaded from Django's database {alias!r}, and has no row in the fenced "
-        f"one. If {alias!r} is a replica, saving it restores a deleted row: load it from the primary, inside the "
-        f'block. If you are copying it, set DATABASES["{alias}"]["ZKFENCE_UNFENCED"] = True',
-        RuntimeWarning,
-        stacklevel=2,
-    )
+    if _is_from_replica(instance, target.alias):
+        return False
+    warnings.warn(_missing_row(instance, f"If {alias!r} is a replica,"), RuntimeWarning, stacklevel=2)
     return True
 
 
-def _has_changed(field: Any, instance: Any, stored: object) -> bool:
-    name, values = field.attname, instance._state.zkfence.values
-    if name not in values or getattr(field, "auto_now", False) or getattr(field, "generated", False):
-        return False
-    if field.is_relation and vars(instance)[name] == stored:
-        return False  # a related manager's add() updates both the row and the instance
-    loaded = values[name]
-    if hasattr(vars(instance)[name], "resolve_expression") or hasattr(loaded, "resolve_expression"):
-        return False  # F("amount") + 1 does not depend on what was loaded
-    if isinstance(loaded, _Frozen):
-        loaded = pickle.loads(loaded)  # noqa: S301  # pickled by this module
-    return not same_value(loaded, stored) and not same_value(_as_stored(field, loaded), _as_stored(field, stored))
+def _is_from_replica(instance: Any, primary: str) -> bool:
+    """Return whether the routers send the instance's writes to ``primary``, and allow relations between the databases.
+
+    The first condition alone also holds for an archive or another shard.
+    """
+    # allow_relation() needs an instance in each database. The constructor would send signals, and copy.copy() fails
+    # for a model whose app is not installed.
+    twin = object.__new__(type(instance))
+    vars(twin).update(vars(instance), _state=type(instance._state)())
+    twin._state.db, twin._state.adding = primary, False
+    with ignore_failure:  # a router may raise, for example without an active tenant
+        if router.allow_relation(instance, twin):
+            return bool(router.db_for_write(type(instance), instance=instance) == primary)
+    return False
 
 
-def _as_stored(field: Any, value: Any) -> object:
-    """Normalize ``value`` as the database would. After ``save()``, an instance still has the unconverted value."""
-    if isinstance(field, models.JSONField):
-        return json.loads(json.dumps(value, cls=field.encoder))
-    if getattr(field, "geom_type", None) == "RASTER":
-        from django.contrib.gis.gdal import GDALRaster
-
-        return _detached(GDALRaster(value)) if isinstance(value, dict) else value  # a row has the dict
-    value = field.get_prep_value(value)
-    if isinstance(value, memoryview):  # psycopg2 returns one that equals no bytes object
-        return bytes(value)
-    if isinstance(value, Decimal) and getattr(field, "decimal_places", None) is not None:
-        return value.quantize(Decimal(10) ** -field.decimal_places, ROUND_HALF_UP, Context(field.max_digits))
-    return value
+def _missing_row(instance: Any, premise: str) -> str:
+    return (
+        f"this {type(instance).__name__} was loaded from Django's database {instance._state.db!r}, and has no row in "
+        f"the fenced one. {premise} saving the instance restores a deleted row: load it from the primary, inside the "
+        "block. To copy it deliberately, set instance._state.adding = True before you save it"
+    )
 
 
 def _with_snapshot(plain_refresh: Callable[..., Any]) -> Callable[..., Any]:
@@ -311,7 +274,7 @@ def _reiterable(value: object) -> object:
 def _after_refresh(
     instance: Any, began: float, /, using: object = None, fields: Any = None, *_: object, **__: object
 ) -> None:
-    _record(instance, fields, _Snapshot(_values(instance), began))
+    _record(instance, fields, _Snapshot(copy_values(instance), began))
     if instance._state.db and (block := _block_on(instance._state.db)):
         # An earlier save() in this block may have registered a commit hook that records the saved values as the
         # instance's snapshot, which would overwrite the newer snapshot recorded above. Register another hook with the

@@ -15,6 +15,7 @@ from typing import Final, ParamSpec
 
 from ..._shared._settings_text import boolean, variable
 from ...words import ReceiverError
+from ._interrupts import raised_by_signal_handler
 
 P = ParamSpec("P")
 SWITCH: Final = "ZKFENCE_ORM_HOOKS"
@@ -44,11 +45,11 @@ class Hooks:
             except (RecursionError, MemoryError, OSError):
                 raise
             except Exception as error:
-                if type(error).__module__.partition(".")[0] not in ("builtins", self._orm.lower()):
-                    # A hook that is incompatible with the ORM's version raises a built-in exception, such as
-                    # AttributeError, or one of the ORM's. Assume that any other type was raised by a signal handler
-                    # that interrupted the hook, as for Celery's soft time limit. The program must receive that
-                    # exception.
+                # A hook that is incompatible with the ORM's version raises a built-in exception, such as
+                # AttributeError, or one of the ORM's. Assume that any other type comes from something that interrupted
+                # the hook, such as a task's time limit. The program must receive that exception.
+                package = type(error).__module__.partition(".")[0]
+                if package not in ("builtins", self._orm.lower()) or raised_by_signal_handler(error):
                     raise
                 self.failure = self.failure or error
 

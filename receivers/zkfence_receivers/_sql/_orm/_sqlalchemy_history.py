@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import pickle
 import time
@@ -15,6 +14,7 @@ from sqlalchemy import event, orm, types
 from sqlalchemy.orm import Load, Mapper, QueryContext, Session
 
 from ._hooks import SQLALCHEMY, enabled
+from ._interrupts import ignore_failure
 
 _IMMUTABLE: Final = (types.String, types.Integer, types.Numeric, types.Float, types.Boolean, types.Date, types.DateTime)
 _NULL: Final = pickle.dumps(None)
@@ -138,7 +138,7 @@ def _freeze(state: Any, keys: Iterable[str] | None) -> None:
     for key in mutable if keys is None else keys:
         originals.pop(key, None)
         if key in mutable and key in state.dict:
-            with contextlib.suppress(Exception):
+            with ignore_failure:
                 originals[key] = pickle.dumps(state.dict[key])
 
 
