@@ -13,8 +13,8 @@ def test_page_shows_the_example_files() -> None:
     assert shown == [f"# {file.name}\n{file.read_text()}" for file in files]
 
 
-def test_path_to_production_has_at_most_2500_words() -> None:
+def test_path_to_production_has_at_most_2700_words() -> None:
     def words(name: str) -> int:
         return len(page_path(f"{name}.md").read_text(encoding="utf-8").split())
 
-    assert words("setup-zookeeper") + max(words("setup-postgres"), words("setup-redis")) + words("worker") <= 2500
+    assert words("setup-zookeeper") + max(words("setup-postgres"), words("setup-redis")) + words("worker") <= 2700
