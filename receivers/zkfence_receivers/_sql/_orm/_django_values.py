@@ -86,8 +86,9 @@ def has_changed(field: Any, instance: Any, stored: object) -> bool:
     if _matches(field, loaded, stored):
         return False
     # A copy can differ from its original, as in the order of a set, so copy the row's value in the same way.
+    kind: type = type(stored)
     with ignore_failure:
-        return not (_changes_in_place(type(stored)) and same_value(loaded, _detached(stored)))
+        return not (_changes_in_place(kind) and same_value(loaded, _detached(stored)))
     return True
 
 
