@@ -1,5 +1,6 @@
-"""Drills of the switchover and the restore under Redis Sentinel, with an operator who is slower than Sentinel."""
+"""Drills of the switchover, the restore and the default user's repair under Redis Sentinel."""
 
+import re
 import time
 from pathlib import Path
 
@@ -8,10 +9,12 @@ import pytest
 from tests.tools.waiting import eventually
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._redis import _query
+from zkfence_receivers.testing._server import free_ports
 
 from .tools.bank import UNAVAILABLE
 from .tools.ledgers import RedisLedger
 from .tools.procedures import code_blocks, inline_code
+from .tools.redis_sites import SecuredSite
 from .tools.redis_steps import configure, shell_for, turn_on_aof
 
 pytestmark = pytest.mark.filterwarnings("ignore:this Redis master has replicas")
@@ -19,11 +22,19 @@ pytestmark = pytest.mark.filterwarnings("ignore:this Redis master has replicas")
 PAGE = "switchover-sentinel.md"
 SUSPEND, PAUSE, ROLE, RESUME, STATUS = code_blocks(PAGE, "Steps")
 DOWN_AFTER = 2  # seconds
+SENTINEL_CLI = "redis-cli -h sentinel.example -p 26379 -e"
+SET_DOWN_AFTER = f"{SENTINEL_CLI} SENTINEL SET mymaster down-after-milliseconds"
+SENTINEL_TIMEOUTS = {
+    # Drills lower this during a procedure. At other times, a stall of a busy machine must not cause a failover.
+    "sentinel down-after-milliseconds": "mymaster 60000",
+    "sentinel failover-timeout": "mymaster 10000",  # a split vote is repeated after twice this time
+}
 
 
 class Sentinel(LocalRedis):
     def _configuration(self):
-        settings = "".join(f"{name} {value}\n" for name, value in self._config.items() if name.startswith("sentinel"))
+        names = [name for name in self._config if name.startswith(("sentinel", "tls"))]
+        settings = "".join(f"{name} {self._config[name]}\n" for name in names)
         return f"bind {self.host}\nport {self.port}\n{settings}"
 
     def _prepare(self, binary):
@@ -44,12 +55,7 @@ class Site:
         self.old = old = start(LocalRedis, {})
         self.replicas = [start(LocalRedis, {"replicaof": f"{old.host} {old.port}"}) for _ in range(2)]
         self.wait_until_synchronized(self.replicas)
-        config = {
-            "sentinel monitor": f"mymaster {old.host} {old.port} 2",
-            # Drills lower this during a procedure. At other times, a stall of a busy machine must not cause a failover.
-            "sentinel down-after-milliseconds": "mymaster 60000",
-            "sentinel failover-timeout": "mymaster 10000",  # a split vote is repeated after twice this time
-        }
+        config = {"sentinel monitor": f"mymaster {old.host} {old.port} 2", **SENTINEL_TIMEOUTS}
         self.sentinels = [start(Sentinel, config) for _ in range(3)]
         hosts = ",".join(f"{each.host}:{each.port}" for each in self.sentinels)
         # With the default timeout, workers would still wait for the paused master while a wrong procedure loses writes.
@@ -64,8 +70,7 @@ class Site:
 
     def set_down_after(self, seconds):
         eventually(lambda: all("slaves=2,sentinels=3" in each for each in self.on_sentinels(STATUS)), "discovery ends")
-        setting = f"down-after-milliseconds {seconds * 1000}"
-        self.on_sentinels(f"redis-cli -h sentinel.example -p 26379 -e SENTINEL SET mymaster {setting}")
+        self.on_sentinels(f"{SET_DOWN_AFTER} {seconds * 1000}")
 
     def set_replication_password(self, password):
         for replica in self.replicas:
@@ -97,6 +102,7 @@ def bank(site, open_bank):
 
 
 def hesitate(times=1):
+    """Act as an operator who is slower than Sentinel."""
     time.sleep(times * (DOWN_AFTER + 0.2))
 
 
@@ -201,3 +207,109 @@ def test_sentinel_does_not_undo_restore(site):
     assert site.reports_master(site.old)
     for server in (*site.replicas, site.old):
         assert site.run(server, "redis-cli -h redis.example GET stock") == "intact"
+
+
+def save_default_user(server, rule):
+    users = server.folder / "users.acl"
+    users.write_text(re.sub("user default .*", rule, users.read_text()))
+
+
+def is_replicating(server):
+    with server.admin() as admin:
+        info = admin.info()
+    return info["master_link_status"] == "up" and not info["aof_rewrite_in_progress"] + info["aof_rewrite_scheduled"]
+
+
+@pytest.fixture
+def restricted(cleanup, executable, monkeypatch):
+    """Two servers of the set-up page, except that the replica and a Sentinel log in as a restricted default user."""
+    if executable:
+        monkeypatch.setenv("ZKFENCE_REDIS_SERVER", executable)
+    site = SecuredSite(cleanup)
+    master, replica = site.old, site.new
+    configure(replica, f"replicaof {master.host} {master.port}")
+    for server in (master, replica):
+        server.run("install -o redis ca.pem /etc/redis")
+        configure(server, f"masterauth shared\ntls-ca-cert-file {server.folder}/ca.pem\ntls-replication yes")
+        save_default_user(server, "user default on >shared ~* &* +@all -restore -rpush")  # a restart drops the journal
+        server.restart()
+    eventually(lambda: is_replicating(replica), "the replica is synchronized", every=0.1)
+    (port,) = free_ports(1)
+    config = {
+        "sentinel monitor": f"mymaster {master.host} {master.port} 1",
+        "sentinel auth-pass": "mymaster shared",
+        **SENTINEL_TIMEOUTS,
+        "tls-port": port,
+        "tls-cert-file": master.secrets / "server.pem",
+        "tls-key-file": master.secrets / "server.pem",
+        "tls-ca-cert-file": master.secrets / "ca.pem",
+        "tls-auth-clients": "no",
+        "tls-replication": "yes",
+    }
+    on_sentinel = shell_for(cleanup.enter_context(Sentinel(config=config)), executable, Path.cwd())
+    eventually(lambda: "slaves=1" in on_sentinel(STATUS), "discovery ends")
+    return master, replica, on_sentinel, RedisLedger(f"{master.worker_url(port)}&sentinel=mymaster", replica.admin)
+
+
+def repair_default_user(master, replica, on_sentinel):
+    page = "redis-default-user.md"
+    history, copy, rewrite, grant, reset = code_blocks(page, "Steps")
+    shells = {server: server.shell(page) for server in (master, replica)}
+
+    def commands(name):
+        found = inline_code(page, "Steps", f"{name} [^`]+")
+        return [each.replace("ADMIN", "admin").replace("PASSWORD", master.password()) for each in found]
+
+    for server, run in shells.items():
+        assert set(re.findall(r"dropped=\d+ torn=\w+", run(history))) == {"dropped=0 torn=no"}  # workers may continue
+        run(copy)
+        for command in commands("CONFIG SET"):
+            run(f"redis-cli -h redis.example -e {command}")
+            configure(server, "\n".join(re.findall(r"master\w+ \w+", command)))
+    for command in commands("SENTINEL SET"):
+        on_sentinel(f"{SENTINEL_CLI} {command}")
+    for block in (rewrite, grant):
+        for run in shells.values():
+            run(block)
+    for server, run in shells.items():
+        save_default_user(server, *code_blocks(page, "Steps", "text"))
+        run(reset)
+    shells[master](*code_blocks(page, "Check the result"))
+    eventually(lambda: is_replicating(replica), "the replica logs in again", every=0.1)
+
+
+@pytest.mark.filterwarnings("ignore::zkfence_receivers.UnverifiedStore")
+def test_failover_after_repair_of_default_user_loses_no_transfer(restricted, open_bank):
+    master, replica, on_sentinel, ledger = restricted
+    run = master.shell(PAGE)
+    bank = open_bank(ledger)
+    bank.start()
+
+    def replica_has_every_write():
+        own, *replicated = run(ROLE).split()[1::3]
+        return replicated == [own]
+
+    with bank.stale_holders():
+        bank.expected_errors = UNAVAILABLE
+        repair_default_user(master, replica, on_sentinel)
+        bank.wait_for_transfers()
+
+        # Replication is asynchronous, so a crash at an arbitrary moment could lose writes even with a healthy replica.
+        run(PAUSE)
+        bank.wait_for(replica_has_every_write, "the replica has every write")
+        master.kill()
+        on_sentinel(f"{SET_DOWN_AFTER} {DOWN_AFTER * 1000}")
+        promoted = f"status=ok,address={replica.host}:{replica.port},"
+        bank.wait_for(lambda: promoted in on_sentinel(STATUS), "Sentinel promotes the replica")
+        on_sentinel(f"{SET_DOWN_AFTER} 60000")
+        bank.wait_for_recovery()
+
+        replica.kill()  # the new master must now replay its whole append-only file
+        replica.restart()
+        configure(master, f"replicaof {replica.host} {replica.port}")
+        master.restart()
+        bank.wait_for(lambda: is_replicating(master), "the old master logs in with its saved settings")
+        bank.wait_for_recovery()
+        bank.replay()
+
+    bank.audit()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from functools import partial
 from pathlib import Path
 
 import pymysql
@@ -13,15 +14,16 @@ import pytest
 import zkfence
 from tests.tools.mysql_replica import ReplicatedMySQL
 from tests.tools.pages import page_path
-from tests.tools.proxy import PlainLink, Proxy
 from zkfence_receivers import StaleToken, UnsafeStore
-from zkfence_receivers.testing import LocalPostgres, LocalRedis
+from zkfence_receivers.testing import LocalPostgres
 
 from .tools.bad_backups import DAMAGES, contents, must_fail
 from .tools.bank import UNAVAILABLE
-from .tools.ledgers import OPENING_BALANCE, MySQLLedger, RedisLedger
-from .tools.procedures import Operator, code_blocks, inline_code
-from .tools.redis_steps import turn_on_aof
+from .tools.ledgers import OPENING_BALANCE, MySQLLedger
+from .tools.new_servers import Redis
+from .tools.procedures import code_blocks, inline_code
+from .tools.redis_sites import PlainSite, SecuredSite, with_password
+from .tools.redis_steps import configure, turn_on_aof
 from .tools.sites import MySQLSite, PostgresSite
 
 NO_MARKS = "restored without them"
@@ -30,58 +32,39 @@ PASSWORD = "drill-password"
 BACK_UP, INSTALL, CHECK = code_blocks("backup-redis.md", "Backing up and restoring Redis")
 
 
-@pytest.fixture(params=[pytest.param("open", marks=pytest.mark.long), "password"])
-def auth(request, monkeypatch):
-    """The servers' authentication settings. The operator exports only the variables that the page names."""
-    if request.param == "open":
-        return {}
-    variables, of_move = (
-        inline_code(page, "Before you start", r"\w+_(?:AUTH|PASSWORD)") for page in ("backup-redis.md", "move-redis.md")
-    )
-    assert variables == of_move
-    for variable in variables:
-        monkeypatch.setenv(variable, PASSWORD)
-    return {"requirepass": PASSWORD}
+@pytest.fixture(
+    params=[
+        pytest.param(SecuredSite, id="secured"),
+        pytest.param(PlainSite, id="open", marks=pytest.mark.long),
+        pytest.param(partial(PlainSite, password=PASSWORD), id="password", marks=pytest.mark.long),
+    ]
+)
+def open_redis_site(request, cleanup, executable, monkeypatch):
+    if executable:
+        monkeypatch.setenv("ZKFENCE_REDIS_SERVER", executable)
+    return partial(request.param, cleanup, executable)
 
 
-class RedisSite:
-    def __init__(self, cleanup, new, **auth):
-        self.old = old = cleanup.enter_context(LocalRedis(config={"repl-diskless-sync-delay": 0, **auth}))
-        self.new = cleanup.enter_context(new)
-        self._address = cleanup.enter_context(Proxy(f"{old.host}:{old.port}", PlainLink))
-        login = f":{PASSWORD}@" if auth else ""
-        self.db = RedisLedger(f"redis://{login}{old.host}:{self._address.port}", old.client)
-        self.db.create()
-        addresses = {"/backup": str(Path.cwd()), "/var/lib/redis": str(new.folder), "redis://new.example": new.url}
-        if executable := os.environ.get("ZKFENCE_REDIS_SERVER"):
-            addresses["redis-check-rdb"] = str(Path(executable).with_name("redis-check-rdb"))
-        for name, server in (("old", old), ("new", new)):
-            addresses[f"-h {name}.example"] = f"-h {server.host} -p {server.port}"
-            addresses[f"{name}.example 6379"] = f"{server.host} {server.port}"
-        addresses["-h redis.example"] = addresses["-h new.example"]
-        self.run = Operator(addresses).run
-
-    def move_address(self):
-        self._address.target = f"{self.new.host}:{self.new.port}"
-        self.db.connect = self.new.client
-
-    def shows(self, command, fields):
-        return lambda: fields <= set(self.run(command).split())
+def restore_redis(server, shell, install):
+    """Follow the restore from stopping the master to the check, and return the check's output."""
+    run = shell("backup-redis.md")
+    server.stop()
+    run(install)
+    configure(server, "appendonly no")
+    server.restart()
+    turn_on_aof(server, shell("redis-enable-aof.md"))
+    return run(CHECK)
 
 
-def test_redis_is_restored_from_backup_under_load(cleanup, open_bank, auth):
-    site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no", **auth}), **auth)
+def test_redis_is_restored_from_backup_under_load(open_redis_site, open_bank):
+    site = open_redis_site()
     bank = open_bank(site.db)
     bank.start()
 
     with bank.stale_holders():
         with bank.until_restore():
-            site.run(BACK_UP)
-        site.new.stop()
-        site.run(INSTALL)
-        site.new.restart()
-        turn_on_aof(site.new, site.run)
-        assert NO_MARKS not in site.run(CHECK)
+            site.shell("backup-redis.md")(BACK_UP)
+        assert NO_MARKS not in restore_redis(site.new, site.shell, site.as_redis_user(INSTALL))
         site.new.kill()  # the data and the setting must be durable by now
         (site.new.folder / "dump.rdb").unlink()
         site.new.restart()
@@ -93,8 +76,31 @@ def test_redis_is_restored_from_backup_under_load(cleanup, open_bank, auth):
     bank.audit()
 
 
+def test_redis_is_restored_in_place_and_the_restore_is_undone(cleanup, tmp_path, executable):
+    server = Redis(cleanup, tmp_path, executable=executable)
+    run, install = server.shell("backup-redis.md"), server.as_own_user(INSTALL)
+    sell = "redis-cli -h redis.example -e DECR stock"
+    run("redis-cli -h redis.example -e SET stock 10")
+    run(BACK_UP)
+    run("redis-cli -h redis.example -e SET stock 5")
+    run(must_fail(install))  # the server is running
+
+    restore_redis(server, server.shell, install)
+    assert run(sell) == "9"
+    server.kill()
+    server.restart()
+    assert run(sell) == "8"
+
+    (copy,) = inline_code("backup-redis.md", "Undoing a restore", "cp [^`]+")
+    server.stop()
+    run(f"cd /var/lib/redis && rm -r dump.rdb appendonly* && {copy} old.*/* .")
+    server.restart()
+    run(CHECK)
+    assert run(sell) == "4"
+
+
 def test_redis_restore_rejects_bad_backups_and_keeps_old_data(cleanup):
-    site = RedisSite(cleanup, LocalRedis())
+    site = PlainSite(cleanup)
     site.run("head -c 10000 /dev/urandom | redis-cli -h old.example -x SET stock")
     site.run("redis-cli -h new.example SET recent yes")
     site.run(BACK_UP)
@@ -118,7 +124,7 @@ def test_redis_restore_rejects_bad_backups_and_keeps_old_data(cleanup):
 
 def test_redis_is_restored_from_inaccessible_working_directory(cleanup):
     """``sudo -u redis`` keeps the operator's working directory, which is often a private home directory."""
-    site = RedisSite(cleanup, LocalRedis(config={"appendonly": "no"}))
+    site = PlainSite(cleanup)
     site.run("redis-cli -h old.example SET stock 7")
     site.run(BACK_UP)
     site.run("redis-cli -h new.example SAVE")
@@ -131,34 +137,34 @@ def test_redis_is_restored_from_inaccessible_working_directory(cleanup):
 
     site.run(f"cd home && chmod 0 . && {unprivileged} sh -c {shlex.quote(INSTALL)}")
 
+    configure(site.new, "appendonly no")
     site.new.restart()
     assert site.run("redis-cli -h new.example GET stock") == "7"
 
 
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
-@pytest.mark.parametrize("target", ["ZKFENCE_REDIS_SERVER", "ZKFENCE_VALKEY_SERVER"], ids=["redis", "valkey"])
-def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, target, auth):
+def test_transfers_follow_redis_to_new_server(open_redis_site, open_bank, monkeypatch):
     """`make test-current` selects the new server, and the old one is the system's, which makes this an upgrade."""
     follow, info, fail_over, roles, check = code_blocks("move-redis.md", "Moving by replication")
-    executable = os.environ.get(target)
-    if executable is None and "VALKEY" in target:
-        pytest.skip("only `make test-current` has Valkey")
     monkeypatch.delenv("ZKFENCE_REDIS_SERVER", raising=False)
-    if auth:
-        auth |= dict.fromkeys(inline_code("move-redis.md", "Moving by replication", "masterauth"), PASSWORD)
-    site = RedisSite(cleanup, LocalRedis(executable=executable, config=auth), **auth)
+    site = open_redis_site()
+    run = site.shell("move-redis.md")
     bank = open_bank(site.db)
     bank.start()
 
+    def shows(command, fields):
+        return lambda: fields <= set(run(command).split())
+
     with bank.stale_holders():
-        site.run(follow)
-        bank.wait_for(site.shows(info, {"master_link_status:up", *REWRITTEN}), "the replica has the data")
+        site.prepare_replication()
+        run(follow)
+        bank.wait_for(shows(info, {"master_link_status:up", *REWRITTEN}), "the replica has the data")
         bank.expected_errors = UNAVAILABLE
-        site.run(fail_over)
-        bank.wait_for(site.shows(roles, {"master_failover_state:no-failover", "role:slave"}), "the roles are swapped")
+        run(fail_over)
+        bank.wait_for(shows(roles, {"master_failover_state:no-failover", "role:slave"}), "the roles are swapped")
         bank.wait_for_error(UnsafeStore)
         site.old.stop()
-        assert NO_MARKS not in site.run(check)
+        assert NO_MARKS not in run(check)
         site.move_address()
         bank.replay()
         bank.wait_for_recovery()
@@ -166,24 +172,19 @@ def test_transfers_follow_redis_to_new_server(cleanup, open_bank, monkeypatch, t
     bank.audit()
 
 
-def with_password(copy, password):
-    (option,) = inline_code("move-redis.md", "Copying Redis keys", "AUTH [^`]+")
-    return copy.replace("KEYS", f"{option} KEYS").replace("PASSWORD", password)
-
-
-def test_redis_keys_are_copied_with_their_floors(cleanup, open_bank, auth):
+def test_redis_keys_are_copied_with_their_floors(open_redis_site, open_bank):
     copy, check = code_blocks("move-redis.md", "Copying Redis keys")
-    if auth:
-        copy = with_password(copy, PASSWORD)
-    site = RedisSite(cleanup, LocalRedis(config=auth), **auth)
+    site = open_redis_site()
+    run = site.shell("move-redis.md")
     bank = open_bank(site.db)
     bank.start()
 
     with bank.stale_holders():
         bank.stop()
+        copy = site.prepare_copy(copy)
         for pattern in ("zkfence:*", "accounts", "journal"):
-            site.run(copy.replace("zkfence:*", pattern))
-        assert NO_MARKS not in site.run(check)
+            run(copy.replace("zkfence:*", pattern))
+        assert NO_MARKS not in run(check)
         site.move_address()
         bank.replay()
         bank.start()
@@ -206,7 +207,7 @@ def test_redis_keys_are_copied_whatever_their_names(cleanup, monkeypatch, server
         pytest.skip("only `make test-current` has Valkey")
     copy, _ = code_blocks("move-redis.md", "Copying Redis keys")
     copy = with_password(copy, typed).replace("zkfence:*", "stock:*")
-    site = RedisSite(cleanup, LocalRedis())
+    site = PlainSite(cleanup)
     old, new = (cleanup.enter_context(each.client()) for each in (site.old, site.new))
     new.config_set("requirepass", password)  # this connection stays authenticated
     names = [name.encode() for name in ("인천", "광주", "🥶", "🥵", "two words", '"quoted"', r"\x41", "a\nb")]

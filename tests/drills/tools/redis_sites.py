@@ -1,0 +1,113 @@
+"""An old and a new Redis server, the bank's ledger on the old one, and the operator's shell."""
+
+import os
+import shutil
+from pathlib import Path
+from unittest import mock
+
+from tests.tools.proxy import PlainLink, Proxy
+from zkfence_receivers.testing import LocalRedis
+
+from .ledgers import RedisLedger
+from .new_servers import Redis
+from .procedures import Operator, inline_code
+from .redis_steps import configure
+
+MOVE_PAGE = "move-redis.md"
+
+
+def with_password(copy, password):
+    (option,) = inline_code(MOVE_PAGE, "Copying Redis keys", "AUTH [^`]+")
+    return copy.replace("KEYS", f"{option} KEYS").replace("PASSWORD", password)
+
+
+class PlainSite:
+    """Servers without TLS, whose only user is the default one."""
+
+    def __init__(self, cleanup, executable=None, password=None):
+        self._password = password
+        config = {"repl-diskless-sync-delay": 0} | ({"requirepass": password} if password else {})
+        self.old = old = cleanup.enter_context(LocalRedis(config=config))
+        self.new = new = cleanup.enter_context(LocalRedis(executable=executable, config=config))
+        self._address = cleanup.enter_context(Proxy(f"{old.host}:{old.port}", PlainLink))
+        login = f":{password}@" if password else ""
+        self.db = RedisLedger(f"redis://{login}{self._address.address}", old.client)
+        self.db.create()
+        addresses = {"/backup": str(Path.cwd()), "/var/lib/redis": str(new.folder), "redis://new.example": new.url}
+        if selected := os.environ.get("ZKFENCE_REDIS_SERVER"):
+            addresses["redis-check-rdb"] = str(Path(selected).with_name("redis-check-rdb"))
+        for name, server in (("old", old), ("new", new), ("redis", new)):
+            addresses[f"-h {name}.example"] = f"-h {server.host} -p {server.port}"
+            addresses[f"{name}.example 6379"] = f"{server.host} {server.port}"
+        self.run = Operator(addresses).run
+
+    def shell(self, page):
+        variables = inline_code(page, "Before you start", r"\w+_(?:AUTH|PASSWORD)") if self._password else []
+        exports = "".join(f"export {each}={self._password}\n" for each in variables)
+        return lambda block: self.run(exports + block)
+
+    def as_redis_user(self, block):
+        return block
+
+    def prepare_replication(self):
+        if self._password:
+            (setting,) = inline_code(MOVE_PAGE, "Before you start", "masterauth PASSWORD")
+            setting = setting.replace("PASSWORD", self._password)
+            for host in ("old", "new"):
+                self.shell(MOVE_PAGE)(f"redis-cli -h {host}.example -e CONFIG SET {setting}")
+
+    def prepare_copy(self, block):
+        return with_password(block, self._password) if self._password else block
+
+    def move_address(self):
+        self._address.target = f"{self.new.host}:{self.new.port}"
+        self.db.connect = self.new.client
+
+
+class SecuredSite:
+    """Two servers of setup-redis.md. The new one gets the old one's users as move-redis.md describes."""
+
+    def __init__(self, cleanup, executable=None):
+        # redis-py parses the system's certificate authorities for every connection, and the bank opens hundreds.
+        cleanup.enter_context(mock.patch.dict(os.environ, SSL_CERT_FILE=os.devnull))
+        self.old = old = Redis(cleanup, Path.cwd() / "old")
+        self.new = new = Redis(cleanup, Path.cwd() / "new", executable=executable)
+        users = old.folder / "users.acl"  # docs/stores/redis.md says to add the keys that pipelines use
+        users.write_text(users.read_text().replace("~zkfence:*", "~zkfence:* ~accounts ~journal"))
+        for path in (users, *old.secrets.glob("redis-*")):
+            shutil.copy(path, new.secrets)
+        new.run(*inline_code(MOVE_PAGE, "Before you start", "install [^`]+ users.acl [^`]+"))
+        for server in (old, new):
+            configure(server, "repl-diskless-sync-delay 0")  # only saves time
+            server.restart()
+        self._address = cleanup.enter_context(Proxy(f"{old.host}:{old.port}", PlainLink))
+        self.db = RedisLedger(old.worker_url(self._address.port), old.admin)
+        self.db.create()
+
+    def shell(self, page):
+        return self.new.shell(page, old=self.old)
+
+    def as_redis_user(self, block):
+        return self.new.as_own_user(block)
+
+    def prepare_replication(self):
+        for server in (self.old, self.new):
+            _apply_settings(server, "Before you start")
+
+    def prepare_copy(self, block):
+        _apply_settings(self.old, "Copying Redis keys")
+        (named,) = inline_code(MOVE_PAGE, "Copying Redis keys", "AUTH2 [^`]+")
+        return with_password(block, self.new.password()).replace("AUTH", named)
+
+    def move_address(self):
+        self._address.target = f"{self.new.host}:{self.new.port}"
+        self.db.connect = self.new.admin
+
+
+def _apply_settings(server, heading):
+    """Give a running server the settings for logging in to the other one that a section of the move's page names."""
+    run = server.shell(MOVE_PAGE)
+    for command in inline_code(MOVE_PAGE, "Before you start", "install [^`]+ ca.pem [^`]+"):
+        run(command)
+    for setting in inline_code(MOVE_PAGE, heading, r"(?:master|tls-)[\w-]+ [^`]+"):
+        run(f"redis-cli -h redis.example -e CONFIG SET {setting.replace('PASSWORD', server.password())}")
