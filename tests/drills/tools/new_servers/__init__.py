@@ -7,6 +7,7 @@ are not installed.
 from .postgres import Postgres
 from .redis import Redis
 from .worker import Files, WorkerMachine
+from .worker_shell import WorkerShell
 from .zookeeper import ZooKeeper
 
-__all__ = ["Files", "Postgres", "Redis", "WorkerMachine", "ZooKeeper"]
+__all__ = ["Files", "Postgres", "Redis", "WorkerMachine", "WorkerShell", "ZooKeeper"]

@@ -2,24 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-import shutil
-import socket
 import tempfile
-from contextlib import closing, suppress
 from functools import cache
 from pathlib import Path
-
-import psycopg
-import redis
-
-from tests.tools.waiting import TIMEOUT
-from zkfence.testing import LocalPostgres
-from zkfence.testing._installation import find_installation
-from zkfence_receivers.testing._process import ServerProcess, Workspace
-from zkfence_receivers.testing._redis import find_redis_server
-from zkfence_receivers.testing._server import free_ports
 
 from ..procedures import Operator, code_blocks
 
