@@ -2,53 +2,61 @@
 
 from __future__ import annotations
 
-import os
-import shlex
-import shutil
-import socket
-import tempfile
-from contextlib import closing, suppress
-from functools import cache
-from pathlib import Path
+import re
 
 import psycopg
-import redis
 
-from tests.tools.waiting import TIMEOUT
 from zkfence.testing import LocalPostgres
-from zkfence.testing._installation import find_installation
-from zkfence_receivers.testing._process import ServerProcess, Workspace
-from zkfence_receivers.testing._redis import find_redis_server
-from zkfence_receivers.testing._server import free_ports
 
-from ..procedures import Operator, code_blocks
+from ..procedures import code_blocks
 from .common import certificates, filled_in, run_in
 
 
 class Postgres(LocalPostgres):
-    """The server of setup-postgres.md. With ``plaintext``, it also admits the worker without TLS, for a proxy."""
+    """The server of setup-postgres.md.
+
+    With ``plaintext``, it also admits the worker without TLS, for a proxy. With ``empty``, it is configured, but has
+    neither the database nor the workers' role.
+    """
 
     PAGE, HEADING, EXAMPLE = "setup-postgres.md", "PostgreSQL", "postgres"
 
-    def __init__(self, cleanup, directory, *, plaintext=False):
+    def __init__(self, cleanup, directory, *, plaintext=False, empty=False):
         super().__init__()
         self._plaintext = plaintext
         cleanup.enter_context(self)
         self.secrets = directory / "secrets"
-        self.secrets.mkdir()
-        for block in self.setup_blocks():
-            self.run(block)
+        self.secrets.mkdir(parents=True)
+        if not empty:
+            for block in self.setup_blocks():
+                self.run(block)
 
     def setup_blocks(self):
         _install, create = code_blocks(self.PAGE, "Create the database")
         return [create]
 
     def run(self, block, *, status=0):
+        """Run a block as the page says to run those of the runbooks: on the server as postgres, without the host."""
+        block = re.sub(r"host=\w+\.example ", "", block)
         login = f"export PGHOST={self.folder} PGPORT={self.port} PGUSER=postgres"
         return run_in(self.secrets, f"{login}\n{block}", status=status)
 
-    def admin(self):
-        return psycopg.connect(host=str(self.folder), port=self.port, user="postgres", dbname="shop")
+    def admin(self, **options):
+        return psycopg.connect(host=str(self.folder), port=self.port, user="postgres", dbname="shop", **options)
+
+    def worker(self, **options):
+        return psycopg.connect(self.address(), user="worker", password=self.worker_password(), **options)
+
+    def worker_password(self):
+        return (self.secrets / "postgres-worker").read_text().strip()
+
+    def address(self):
+        return f"host={self.host} port={self.port} dbname=shop"
+
+    def admit(self, line):
+        """Add a line to pg_hba.conf. It takes effect when the server reloads its configuration."""
+        with (self._data / "pg_hba.conf").open("a") as file:
+            file.write(f"{line}\n")
 
     def balance(self, account):
         with self.admin() as connection:

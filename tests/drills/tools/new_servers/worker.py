@@ -5,23 +5,14 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import socket
-import tempfile
-from contextlib import closing, suppress
-from functools import cache
+from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
-import psycopg
-import redis
+import zkfence
+from zkfence_receivers import open_receiver
 
-from tests.tools.waiting import TIMEOUT
-from zkfence.testing import LocalPostgres
-from zkfence.testing._installation import find_installation
-from zkfence_receivers.testing._process import ServerProcess, Workspace
-from zkfence_receivers.testing._redis import find_redis_server
-from zkfence_receivers.testing._server import free_ports
-
-from ..procedures import Operator, code_blocks
+from ..procedures import code_blocks
 from .common import certificates, filled_in, run_in
 
 
@@ -68,6 +59,24 @@ class WorkerMachine:
 
     def environment(self):
         return os.environ | dict(line.split("=", 1) for line in (self.directory / "worker.env").read_text().split())
+
+    def run(self, block, addresses=None, *, status=0):
+        """Run a block in a shell that has the worker's settings."""
+        return run_in(self.directory, f"set -a; . ./worker.env; set +a\n{block}", addresses, status=status)
+
+    def work(self, *jobs, status=0):
+        """Run the worker on jobs such as ``"job-1 trial 5"``, and return its output."""
+        return self.run(f"printf '%s\\n' {shlex.join(jobs)} | python worker.py", status=status)
+
+    @contextmanager
+    def connect(self):
+        """Yield a ZooKeeper client and a receiver. Until the block ends, this process has the worker's settings."""
+        with (
+            patch.dict(os.environ, self.environment()),
+            zkfence.connect(session_timeout=30) as zk,
+            open_receiver(os.environ["STORE_URL"]) as store,
+        ):
+            yield zk, store
 
     def check(self):
         """Run the page's check, and return the output of the health check and of the worker."""
