@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 from pydoc import locate
@@ -48,10 +49,10 @@ NAVIGATION = {
     for caption, paths in contents().items()
 }
 NAVIGATION["Getting started"] += ["../docker/README", "../examples/README"]
-NAVIGATION["For maintainers"] += ["../CONTRIBUTING", "../SECURITY", "../tests/README"]
 NAVIGATION |= {
     "API reference": ["api/zkfence/index", "api/zkfence/*", "api/zkfence_receivers/index", "api/zkfence_receivers/*"],
     "Releases": ["../CHANGELOG"],
+    "For maintainers": [*NAVIGATION.pop("For maintainers"), "../CONTRIBUTING", "../SECURITY", "../tests/README"],
 }
 
 
@@ -69,6 +70,17 @@ def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
                 "```",
             ]
             source[0] += "\n".join(lines)
+
+
+def collapse_groups(_app: Sphinx, page: str, _template: str, context: dict[str, Any], _tree: object) -> None:
+    """Make the sidebar's groups collapsible. Furo itself collapses only entries that are pages, not captions."""
+
+    def collapsible(group: re.Match[str]) -> str:
+        is_open = "current-page" in group[2] or (page == root_doc and group.start() == 0)
+        return f'<details{" open" if is_open else ""}><summary class="caption">{group[1]}</summary>{group[2]}</details>'
+
+    groups = r'(?s)<p class="caption"[^>]*>(.*?)</p>(.*?)(?=<p class="caption"|\Z)'
+    context["furo_navigation_tree"] = re.sub(groups, collapsible, context["furo_navigation_tree"])
 
 
 def leave_unlinked(_app: Sphinx, _env: BuildEnvironment, node: Element, content: Element) -> Element | None:
@@ -95,6 +107,7 @@ def add_index(app: Sphinx, failure: Exception | None) -> None:
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", add_navigation)
+    app.connect("html-page-context", collapse_groups, priority=900)  # after Furo has rendered the sidebar
     app.connect("missing-reference", leave_unlinked)
     app.connect("autodoc-process-bases", show_public_bases)
     app.connect("autodoc-process-docstring", hide_module_maps)

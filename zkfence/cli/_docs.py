@@ -19,7 +19,18 @@ _GROUPS: Final = {
     "services": ("Services", "gateway"),
     "testing": ("Testing", ""),
     "operations": ("Operations", "production managed-services configuration deploy containers security monitoring"),
-    "runbooks": ("Runbooks", "operations repair"),
+    "runbooks": (
+        "Runbooks",  # by store: ZooKeeper, SQL databases, Redis, files, object stores, and then those for any store
+        """
+        operations repair replace-namespace secure-namespace upgrade-zookeeper
+        backup-sql freeze-sql move-sql move-by-replication switchover-postgres switchover-mysql backup-sqlite
+        backup-redis move-redis switchover-sentinel redis-enable-aof redis-after-a-crash redis-restarted-empty
+        redis-default-user migrate-unencoded-names
+        backup-files move-files recover-attributes
+        backup-objects deleted-pointer
+        restore-one-value forged-token upgrade-zkfence migrate-enum-names remove-zkfence
+        """,
+    ),
     "internals": ("For maintainers", "architecture protocol"),  # not in wheels
 }
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)  # HTML comments hold test directives
