@@ -11,7 +11,7 @@ from .tools.databases import Postgres
 from .tools.orms import Django, only
 
 pytestmark = only(Django, on=Postgres)
-ADVICE = r"has no row in the fenced one.*restores a deleted row.*_state\.adding = True before you save it$"
+ADVICE = r"has no row in the fenced one.*restores a deleted row.*_state\.adding = True, and save it with force_insert"
 
 
 def needs_tenant(*_, **__):

@@ -231,7 +231,7 @@ def _missing_row(instance: Any, premise: str) -> str:
     return (
         f"this {type(instance).__name__} was loaded from Django's database {instance._state.db!r}, and has no row in "
         f"the fenced one. {premise} saving the instance restores a deleted row: load it from the primary, inside the "
-        "block. To copy it deliberately, set instance._state.adding = True before you save it"
+        "block. To copy it deliberately, set instance._state.adding = True, and save it with force_insert=True"
     )
 
 
