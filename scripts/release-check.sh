@@ -2,12 +2,13 @@
 # Runs the checks for a release on fresh clones of HEAD: release-check.sh [STEP...], by default all steps.
 #
 # A failed step does not stop the others. Results and logs are kept per commit in build/release-check, so the final
-# table also shows the steps that earlier calls ran. Needs the network and micromamba, and root for Ceph and Debian.
+# table also shows the steps that earlier calls ran. Needs the network and micromamba, and root for Ceph, Debian and
+# the booted machines.
 set -u
 
 # ci includes the first tier on the newest Pythons. The version in a step's name can be replaced by another one.
 # The second tier compiles uWSGI, which needs libpython, and conda-forge's python package omits that from 3.15 on.
-steps=(demo ci docs python-3.12 python-3.13 second-tier-3.14 test-newest test-lowest test-fallback test-ceph debian-13 campaign long)
+steps=(demo ci docs python-3.12 python-3.13 second-tier-3.14 test-newest test-lowest test-fallback test-ceph test-booted debian-13 campaign long)
 
 cd "$(dirname "$0")/.." || exit
 root=$PWD
@@ -41,6 +42,7 @@ run() {
         second-tier-*) make_with_python "${1##*-}" test-all ARGS=--tier=second ;;
         debian-12) scripts/fresh-debian.sh bookworm "$work/$1" ;;
         debian-13) scripts/fresh-debian.sh trixie "$work/$1" ;;
+        test-booted) make "$1" || { cp -r build/booted "$results"; false; } ;; # keep the machines' logs
         *) make "$1" ;;
     esac
 }

@@ -24,6 +24,10 @@ def _section(page: str, heading: str) -> re.Match[str]:
     return section
 
 
+def section_text(page: str, heading: str) -> str:
+    return _section(page, heading)[0]
+
+
 def code_blocks(page: str, heading: str, language: str = "sh") -> list[str]:
     """Return the code blocks of a section, including its subsections, in order."""
     section = _section(page, heading)
@@ -34,7 +38,7 @@ def code_blocks(page: str, heading: str, language: str = "sh") -> list[str]:
 
 def inline_code(page: str, heading: str, pattern: str) -> list[str]:
     """Return the code spans of a section that match ``pattern``, for steps that the page gives in its prose."""
-    return re.findall(f"`({pattern})`", _section(page, heading)[0])
+    return re.findall(f"`({pattern})`", section_text(page, heading))
 
 
 class Operator:

@@ -1,0 +1,32 @@
+"""Creating and renewing the certificates, as setup-zookeeper.md describes."""
+
+import re
+
+from .commands import wait_until
+from .sections import Section
+
+
+def issue_certificates(machines):
+    """Put new certificates in root's home directory on every machine."""
+    block = Section("setup-zookeeper.md", "Create the certificates").block("sh")
+    issuer = machines[-1]
+    issuer.run("apt install -y openssl; mkdir -p /root/ca")  # the page asks for a computer with OpenSSL
+    for machine in machines:
+        issuer.run(block.replace("HOST", machine.full_name).replace("ADDRESS", machine.address), "/root/ca")
+        for name in ("ca.pem", "server.pem"):
+            issuer.copy(f"/root/ca/{machine.full_name}/{name}", machine)
+
+
+def replace_certificate(machine, install, start, client_options=""):
+    """Repeat the `install -o` command of one section, and restart the server that the other one starts."""
+    [command] = re.findall(r"^install -o .*", install.block("sh"), re.MULTILINE)
+    unit = start.span("systemctl").split()[-1]
+    machine.run(f"{command}\nsystemctl restart {unit}")
+    new = machine.run("openssl x509 -in server.pem")
+    address = f"{machine.address}:{start.ports()[0]}"
+
+    def is_served():
+        output = machine.run(f"openssl s_client -CAfile ca.pem -x509_strict -connect {address} {client_options} || :")
+        return new in output and "Verification: OK" in output
+
+    wait_until(is_served, f"{unit} on {machine.name} presents its new certificate")

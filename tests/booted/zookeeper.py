@@ -1,0 +1,66 @@
+"""Following setup-zookeeper.md."""
+
+import re
+import shutil
+from pathlib import Path
+
+from .certificates import replace_certificate
+from .commands import on_each, wait_until
+from .sections import Section
+
+_START = Section("setup-zookeeper.md", "Start the servers")
+_NAMESPACE = Section("setup-zookeeper.md", "Create the namespace")
+# The page's status command sends the same request, but starts Java, which is too expensive for frequent polling.
+_STATUS = "(exec 3<>/dev/tcp/127.0.0.1/2181 && echo srvr >&3 && timeout 30 cat <&3)"
+
+
+def set_up(machines):
+    """Start the servers. The first machine gets the passwords."""
+    settings, unit = _START.blocks("text")
+    on_each(machines, lambda machine: machine.run(_START.block("sh").replace("NUMBER", str(machine.number))))
+    for machine in machines:
+        machine.write(_START.span("zoo.cfg"), settings)
+        machine.write(_START.span(".service"), unit)
+        machine.open_ports(_START.ports())
+        machine.run(_START.span("systemctl"))
+    wait_for_quorum(machines)
+    wait_for_quorum(machines, _START.span("zkServer.sh"))
+    assert "LEADER ELECTION TOOK" in machines[0].run(_START.span("journalctl")), "ZooKeeper logs nothing"
+    output = machines[0].run("\n".join(_NAMESPACE.blocks("sh")))
+    assert _NAMESPACE.span("Created") in output, output
+
+
+def wait_for_quorum(machines, status=_STATUS):
+    def modes():
+        return sorted(re.findall(r"Mode: (\w+)", "\n".join(machine.run(f"{status} || :") for machine in machines)))
+
+    wait_until(lambda: modes() == ["follower", "follower", "leader"], "all three ZooKeeper servers are in the quorum")
+
+
+def wait_for_start(machine):
+    wait_until(lambda: "New election" in _log(machine), f"ZooKeeper starts on {machine.name}")
+
+
+def version(machine):
+    return re.findall(r"zookeeper\.version=([\d.]+)", _log(machine))[-1]
+
+
+def _log(machine):
+    return machine.run(f"{_START.span('journalctl')} --boot")
+
+
+def renew_certificates(machines):
+    for machine in machines:
+        replace_certificate(machine, _START, _START)
+        wait_for_quorum(machines)
+
+
+def replace_jars(machine, classpath):
+    """Make the next boot start the ZooKeeper that has this class path outside the machine."""
+    jars = [jar for jar in map(Path, classpath.split(":")) if jar.exists()]
+    machine.run("mkdir /opt/jars")
+    for jar in jars:
+        shutil.copy(jar, machine.root / "opt/jars")
+    _settings, unit = _START.blocks("text")
+    [old] = re.findall(r"-cp (\S+)", unit)
+    machine.edit(_START.span(".service"), old, ":".join(f"/opt/jars/{jar.name}" for jar in jars))
