@@ -72,7 +72,7 @@ class Redis:
             found = re.search(f"`({pattern})`", text)
             return found[1].replace("ADMIN", "admin").replace("CA_FILE", "ca.pem") if found else ""
 
-        flags, url = f"{given('--user [^`]+')} {given('--tls [^`]+')}", given("rediss://…[^`]*") or "redis://…"
+        flags, url = f"{given('--user [A-Z]+')} {given('--tls [^`]+')}", given("rediss://…[^`]*") or "redis://…"
         words = self._words | {"ADMIN": "admin", "/backup": str(self.backup), "LOG": str(self._process.log)}
         words |= {"AOFDIR": str(self.folder / "appendonlydir")}
         words |= {f"redis-{tool}": self._executable.removesuffix("server") + tool for tool in ("cli", "check-")}
