@@ -153,8 +153,9 @@ def uninstalls_itself(number, frame):
     raise RuntimeError("time limit")
 
 
-def deletes_its_arguments(number, frame):
-    del number, frame
+def walks_the_stack(number, frame):
+    while frame:
+        frame = frame.f_back
     raise TypeError("time limit")
 
 
@@ -162,9 +163,9 @@ def deletes_its_arguments(number, frame):
     params=[
         (functools.partial(fail), LibraryError),
         (uninstalls_itself, RuntimeError),
-        (deletes_its_arguments, TypeError),
+        (walks_the_stack, TypeError),
     ],
-    ids=["partial", "uninstalled", "no arguments"],
+    ids=["partial", "uninstalled", "reassigned argument"],
 )
 def time_limit(request):
     """Install a signal handler, and return the class of its exception."""

@@ -6,7 +6,6 @@ as that of Celery's soft time limit. The exception's class therefore does not sh
 
 from __future__ import annotations
 
-import inspect
 import itertools
 import signal
 import traceback
@@ -15,21 +14,17 @@ from typing import Final
 
 
 def raised_by_signal_handler(error: BaseException) -> bool:
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    return any(_is_signal_handler(frame, caller) for caller, frame in itertools.pairwise(frames))
-
-
-def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
     # Python passes the interrupted frame to a handler. That identifies any kind of callable, even one that has
-    # uninstalled itself.
-    code, variables = frame.f_code, dict(frame.f_locals)
-    starred = (each for each in variables.values() if type(each) is tuple)
-    if any(each is caller for each in itertools.chain(variables.values(), *starred)):
-        return True
-    # A handler may have deleted its unused arguments. Only then search the installed handlers, which is slow.
-    arguments = code.co_varnames[: code.co_argcount + bool(code.co_flags & inspect.CO_VARARGS)]
-    installed = (getattr(signal.getsignal(number), "__code__", None) for number in signal.Signals)
-    return any(name not in variables for name in arguments) and code in installed
+    # uninstalled itself. A handler that deletes or reassigns its arguments is identified by its code instead.
+    installed = [getattr(signal.getsignal(number), "__code__", None) for number in signal.Signals]
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    return any(frame.f_code in installed or _was_passed(frame, caller) for caller, frame in itertools.pairwise(frames))
+
+
+def _was_passed(frame: FrameType, argument: object) -> bool:
+    variables = list(frame.f_locals.values())
+    starred = (each for each in variables if type(each) is tuple)
+    return any(each is argument for each in itertools.chain(variables, *starred))
 
 
 class _IgnoreFailure:
