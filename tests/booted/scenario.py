@@ -27,6 +27,7 @@ def boot_with_late_address(machine, delay=_ADDRESS_DELAY):
     machine.boot()
     zookeeper.wait_for_start(machine)
     time.sleep(delay)
+    zookeeper.check_no_crash(machine)
     machine.connect()
 
 

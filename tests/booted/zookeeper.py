@@ -41,6 +41,12 @@ def wait_for_start(machine):
     wait_until(lambda: "New election" in _log(machine), f"ZooKeeper starts on {machine.name}")
 
 
+def check_no_crash(machine):
+    """The unit restarts a server that has crashed, so a later quorum does not rule out a crash."""
+    before, crash, _ = _log(machine).partition("Main process exited")
+    assert not crash, f"ZooKeeper crashed on {machine.name}:\n{before[-1500:]}"
+
+
 def version(machine):
     return re.findall(r"zookeeper\.version=([\d.]+)", _log(machine))[-1]
 
