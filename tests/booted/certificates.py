@@ -8,9 +8,9 @@ from .sections import Section
 
 def issue_certificates(machines):
     """Put new certificates in root's home directory on every machine."""
-    block = Section("setup-zookeeper.md", "Create the certificates").block("sh")
-    issuer = machines[-1]
-    issuer.run("apt install -y openssl; mkdir -p /root/ca")  # the page asks for a computer with OpenSSL
+    section = Section("setup-zookeeper.md", "Create the certificates")
+    block, issuer = section.block("sh"), machines[-1]
+    issuer.run(f"{section.span('apt install')}; mkdir -p /root/ca")
     for machine in machines:
         issuer.run(block.replace("HOST", machine.full_name).replace("ADDRESS", machine.address), "/root/ca")
         for name in ("ca.pem", "server.pem"):
