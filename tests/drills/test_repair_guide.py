@@ -8,7 +8,7 @@ import pytest
 import redis
 
 import zkfence
-from zkfence_receivers import FileReceiver, RedisReceiver, WrongNamespace
+from zkfence_receivers import FileReceiver, OutcomeUnknown, RedisReceiver, WrongNamespace
 
 from .tools.bad_backups import must_fail
 from .tools.procedures import Operator, code_blocks
@@ -70,3 +70,35 @@ def test_locked_out_file_is_imported_by_plain_copy(zkfence_zk, zkfence_namespace
     with FileReceiver(tmp_path / "reports-new") as new, adopted as grant:
         assert new.adopt("report-7", grant).read() == b"a report"
     assert "cannot overwrite" in Operator({"/srv": str(tmp_path)}).run(must_fail(copy))
+
+
+def test_locked_out_folder_is_imported_with_its_interrupted_batch(zkfence_zk, zkfence_namespace, tmp_path, monkeypatch):
+    interim, adopted = (zkfence.FencedLock(zkfence_zk, "job-7", namespace=f"{zkfence_namespace}/{n}") for n in "ab")
+    (copy,) = code_blocks("repair.md", "Resources that stay locked out")
+    directory, rename = tmp_path / "reports" / "job-7", os.rename
+
+    def fail_after_first_file(*arguments, **options):
+        if (directory / "balance").exists():
+            raise OSError(5, "Input/output error")
+        rename(*arguments, **options)
+
+    def credit(folder):
+        with folder.batch() as files:
+            files.write("balance", b"5")
+            files.write("finished", b"job-1")
+
+    with FileReceiver(directory.parent) as old, interim as grant, monkeypatch.context() as patch:
+        patch.setattr(os, "rename", fail_after_first_file)
+        with pytest.raises(OutcomeUnknown):
+            credit(old.claim_folder("job-7", grant))
+    assert not (directory / "finished").exists()
+
+    with adopted as grant:
+        with FileReceiver(directory.parent) as old, pytest.raises(WrongNamespace):
+            old.claim_folder("job-7", grant)
+        (tmp_path / "reports-new" / "job-7").mkdir(parents=True)
+        for file in directory.iterdir():
+            Operator({"/srv": str(tmp_path), "report-7": f"job-7/{file.name}"}).run(copy)
+        with FileReceiver(tmp_path / "reports-new") as new:
+            folder = new.adopt_folder("job-7", grant)
+            assert {name: folder.read(name) for name in folder.names()} == {"balance": b"5", "finished": b"job-1"}
