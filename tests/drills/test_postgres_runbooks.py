@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import threading
 from contextlib import closing
 
 import psycopg
@@ -11,7 +12,7 @@ import pytest
 import zkfence
 from tests.tools.proxy import PlainLink, Proxy
 from tests.tools.waiting import eventually
-from zkfence_receivers import StaleToken
+from zkfence_receivers import Outbox, StaleToken
 
 from .tools.bad_backups import must_fail
 from .tools.job_queue import ACCOUNT, JobQueue
@@ -99,6 +100,55 @@ def test_backup_is_verified_and_restored(old, address, machine, stale, cleanup, 
     assert_rejected(machine, stale)
     assert "WARNING" not in machine.check()
     assert machine.work(*jobs) == "done job-1 5\ndone job-2 12"
+
+
+def deliver_outbox(machine, server, send):
+    with machine.connect() as (zk, store):
+        stopping = threading.Event()
+        leadership = zkfence.Leadership(zkfence.FencedLock(zk, "outbox"), until=stopping)
+        relay = threading.Thread(target=Outbox(store).relay, args=(leadership, send))
+        relay.start()
+        try:
+            pending = "psql shop -Atc 'SELECT 1 FROM zkfence.outbox WHERE sent IS NULL'"
+            eventually(lambda: not server.run(pending), "every entry is sent", every=0.2)
+        finally:
+            stopping.set()
+            relay.join()
+
+
+@pytest.mark.long
+def test_restore_with_outbox_loses_no_change_and_repeats_no_call(old, machine, tmp_path):
+    [dump] = code_blocks("backup-sql.md", "Backing up PostgreSQL")
+    rename, create, _roles = inline_code("backup-sql.md", "Restoring a dump", "psql [^`]+")
+    load, _mysql = code_blocks("backup-sql.md", "Restoring a dump")
+    list_pending, delete, *_ = inline_code("backups.md", "Outboxes after a restore", "(?:SELECT|DELETE) [^`]+")
+    save = "db.execute(SAVE, [account, balance])"
+    machine.edit("job.py", save, f"{save}; Outbox(store).add(db, grant.lock_name, job_id.encode())")
+    machine.edit("job.py", "DRIVER_ERRORS =", "from zkfence_receivers import Outbox\nDRIVER_ERRORS =")
+    ids = ["pending-in-backup", "delivered", "undelivered"]
+    jobs = [f"{each} {ACCOUNT} 5" for each in ids]
+    received = []
+
+    def send(entry):  # like a destination whose idempotency keys have expired
+        received.append(entry.body.decode())
+
+    machine.work(jobs[0])
+    old.run(dump.replace("/backup", str(tmp_path)))
+    machine.work(jobs[1])
+    deliver_outbox(machine, old, send)
+    machine.work(jobs[2])
+
+    for block in (rename, create, load):
+        old.run(block.replace("/backup", str(tmp_path)))
+    machine.work(*jobs)
+    with old.admin(autocommit=True) as admin:
+        for key, _resource, body in admin.execute(list_pending).fetchall():
+            if body in received:
+                admin.execute(delete.replace("KEY", str(key)))
+    deliver_outbox(machine, old, send)
+
+    assert received == ids
+    assert old.balance(ACCOUNT) == 15
 
 
 @pytest.mark.parametrize("page", ["move-sql.md", "move-by-replication.md"])

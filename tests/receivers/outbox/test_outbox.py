@@ -15,6 +15,7 @@ from typing import Any
 import gevent
 import pytest
 
+from tests.drills.tools.procedures import section_text
 from zkfence_receivers import InvalidName, MemoryReceiver, Outbox, OutboxEntry, ReceiverError, StaleToken
 
 from ..postgres.tools.bench import Grant
@@ -416,3 +417,18 @@ def test_sqlite_table_is_created_on_first_use(env: OutboxEnv) -> None:
     assert env.outbox.failed() == []
     env.sql("DROP TABLE {outbox}")
     env.add(b"mail")
+
+
+@pytest.mark.slow
+def test_documented_statements_list_and_delete_pending_entries(env):
+    section = section_text("backups.md", "Outboxes after a restore")
+    list_pending, delete = re.search(rf"(?i){type(env.database).__name__}\w* \| `(.+)` \| `(.+)`", section).groups()
+    server = FakeServer()
+    env.add(b"sent", resource="order-6")
+    env.relay(server)
+    env.add(b"duplicate", b"new")
+    (key, resource, _body), _new = env.sql(list_pending)
+    assert resource == "order-7"
+    env.sql(delete.replace("KEY", str(key)))
+    env.relay(server, token=2)
+    assert server.done == [b"sent", b"new"]
