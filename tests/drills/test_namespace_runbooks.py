@@ -16,8 +16,7 @@ from .tools.procedures import Operator, code_blocks, inline_code
 NAMES = {"/orders": "/zkfence", "order-": "account-", "report-7": "account-old", "RESOURCE": "account-old"}
 
 
-def long(*values):
-    return pytest.param(*values, marks=pytest.mark.long)
+pytestmark = pytest.mark.long
 
 
 class Site:
@@ -85,7 +84,7 @@ def adopt_lost_id(site):
     site.run(code_blocks("repair.md", "ZooKeeper was rebuilt")[0], {"LOST ID": lost_id, "--above TOKEN": above})
 
 
-@pytest.mark.parametrize("kind", [long(Postgres), long(Redis)])
+@pytest.mark.parametrize("kind", [Postgres, Redis])
 def test_repair_before_workers_return(site):
     stale = site.paused_holder("old")
     site.zookeeper.rebuild()
@@ -97,7 +96,7 @@ def test_repair_before_workers_return(site):
     site.assert_rejects(stale)
 
 
-@pytest.mark.parametrize("kind", [Postgres, long(Redis)])
+@pytest.mark.parametrize("kind", [Postgres, Redis])
 def test_repair_after_workers_have_returned(site):
     [retire] = code_blocks("repair.md", "If workers ran before the adoption")
     stale = [site.paused_holder("old"), site.paused_holder("new")]
@@ -115,7 +114,7 @@ def test_repair_after_workers_have_returned(site):
     site.assert_restricted("repair.md")
 
 
-@pytest.mark.parametrize("kind", [long(Redis)])
+@pytest.mark.parametrize("kind", [Redis])
 def test_repair_without_acl_setting_needs_empty_node(site):
     site.machine.edit("worker.env", "ZKFENCE_ACL_FILE", "UNUSED")
     site.zookeeper.rebuild()
@@ -129,7 +128,7 @@ def test_repair_without_acl_setting_needs_empty_node(site):
     assert "done job-2 12" in site.machine.work("job-2 old 7")
 
 
-@pytest.mark.parametrize("kind", [Postgres, long(Redis)])
+@pytest.mark.parametrize("kind", [Postgres, Redis])
 def test_namespace_is_replaced(site):
     page = "replace-namespace.md"
     stale = [site.paused_holder("old"), site.paused_holder("new")]
@@ -148,7 +147,7 @@ def test_namespace_is_replaced(site):
     site.assert_restricted(page, setting.partition("=")[2])
 
 
-@pytest.mark.parametrize("kind", [Postgres, long(Redis), long(Files)])
+@pytest.mark.parametrize("kind", [Postgres, Redis, Files])
 def test_forged_mark_is_reset_above_stale_stamps(kind, new_zookeeper, cleanup, tmp_path):
     page, site = "forged-token.md", Site(new_zookeeper, kind, cleanup, tmp_path)
     stale = site.paused_holder("old")
