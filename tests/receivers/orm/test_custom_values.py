@@ -198,3 +198,14 @@ def test_signal_handlers_exception_during_a_comparison_ends_the_block(db, orm, l
         thing.value = [5]
         thing.save()
     assert db.things == {1: 0}
+
+
+@only(Django, on=Postgres)
+def test_keyboard_interrupt_during_a_copy_ends_a_django_query(load):
+    """Python's handler for Ctrl-C is written in C, so it leaves no frame in the traceback."""
+    previous = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            load(lambda number: InterruptedCopy([number]))
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
