@@ -33,9 +33,10 @@ RELEASES: Final = {  # oldest first
     "0.5.10": "f2d50749",
     "0.5.11": "8c9d253f",
     "0.6.0": "f1d0ceed",
+    "0.6.1": "c2f620ed",
 }
 # These changed no stored format, Lua code, SQL routine or protocol, so their workers behave like their predecessor's.
-_SAME_PROTOCOLS: Final = {f"0.5.{patch}" for patch in range(2, 12)} | {"0.6.0"}
+_SAME_PROTOCOLS: Final = {f"0.5.{patch}" for patch in range(2, 12)} | {"0.6.0", "0.6.1"}
 
 
 def since(release: str) -> list[str]:
