@@ -11,7 +11,7 @@ import zkfence
 from zkfence_receivers import FileReceiver, OutcomeUnknown, RedisReceiver, WrongNamespace
 
 from .tools.bad_backups import must_fail
-from .tools.procedures import Operator, code_blocks
+from .tools.procedures import Operator, code_blocks, inline_code
 
 
 def test_epochs_stay_below_known_epoch_plus_locks_created_since(zkfence_ensemble, zkfence_zk, zkfence_namespace):
@@ -65,11 +65,19 @@ def test_locked_out_file_is_imported_by_plain_copy(zkfence_zk, zkfence_namespace
     with FileReceiver(tmp_path / "reports") as old, interim as grant:
         (tmp_path / "reports" / "report-7").write_bytes(b"a report")
         old.adopt("report-7", grant)  # the attribute of an adopted file names its lock, so a copy must not keep it
-    Operator({"/srv": str(tmp_path)}).run(f"umask 022; {copy}")
+    create, switch = inline_code("repair.md", "Resources that stay locked out", "(?:install|mv) [^`]+")
+    run = Operator({"/srv": str(tmp_path), "worker": str(os.geteuid())}).run
+    run(create)
+    run(f"umask 022; {copy}")
     assert (tmp_path / "reports-new" / "report-7").stat().st_mode & 0o777 == 0o600
     with FileReceiver(tmp_path / "reports-new") as new, adopted as grant:
         assert new.adopt("report-7", grant).read() == b"a report"
-    assert "cannot overwrite" in Operator({"/srv": str(tmp_path)}).run(must_fail(copy))
+    assert "cannot overwrite" in run(must_fail(copy))
+
+    run(switch)
+    run(must_fail(switch))  # a second attempt must not move the new store into the old one
+    with FileReceiver(tmp_path / "reports") as new, adopted as grant:
+        assert new.claim("report-7", grant).read() == b"a report"
 
 
 def test_locked_out_folder_is_imported_with_its_interrupted_batch(zkfence_zk, zkfence_namespace, tmp_path, monkeypatch):
