@@ -6,10 +6,10 @@ from .commands import wait_until
 from .sections import Section
 
 
-def issue_certificates(machines):
-    """Put new certificates in root's home directory on every machine."""
+def issue_certificates(issuer, machines):
+    """Put new certificates in root's home directory on every machine. ``issuer`` keeps the certificate authority."""
     section = Section("setup-zookeeper.md", "Create the certificates")
-    block, issuer = section.block("sh"), machines[-1]
+    block = section.block("sh")
     issuer.run(f"{section.span('apt install')}; mkdir -p /root/ca")
     for machine in machines:
         issuer.run(block.replace("HOST", machine.full_name).replace("ADDRESS", machine.address), "/root/ca")

@@ -1,6 +1,7 @@
 """A blank Debian machine: a systemd-nspawn container with separate users, and the repository in /root/zkfence."""
 
 import os
+import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -19,9 +20,15 @@ class Machine:
         self.number, self.full_name, self.address = number, name_of(number), address_of(number)
         self.name = self.full_name.partition(".")[0]
         self.root = disks / self.name
-        self._tools, self._logs = base.parent / "tools", logs
+        self._base, self._tools, self._logs = base, base.parent / "tools", logs
         self._process = self._pid = self._link = self.enter = None
-        shell(f"""cp -a {base}/root {self.root}; mkdir {self.root}{CLONE}
+        self.install_system()
+
+    def install_system(self):
+        """Give the stopped machine a blank system. Only its name and address remain."""
+        if self.root.exists():
+            shutil.rmtree(self.root)
+        shell(f"""cp -a {self._base}/root {self.root}; mkdir {self.root}{CLONE}
             git ls-files -z --cached --others --exclude-standard | tar -c --null -T - | tar -xC {self.root}{CLONE}""")
         files = {
             "hostname": self.name,

@@ -33,17 +33,19 @@ def boot_with_late_address(machine, delay=_ADDRESS_DELAY):
 
 class Scenario:
     def __init__(self, machines):
-        self.machines = one, two, three = machines
-        self.stores = postgres, redis, files = Postgres(one), Redis(two), Files(three)
+        # The third machine has only ZooKeeper, because its replacement erases the disk.
+        self.machines = one, two, _three = machines
+        self.issuer = two
+        self.stores = postgres, redis, files = Postgres(one), Redis(two), Files(two)
         self.servers = postgres, redis
         # Each server has a remote worker and a local one, which contend for the same accounts.
-        self.workers = [Worker(one, redis), Worker(two, postgres), Worker(three, files)]
+        self.workers = [Worker(one, redis), Worker(two, postgres, "3"), Worker(two, files)]
         self.workers += [Worker(one, postgres, "2"), Worker(two, redis, "2")]
         self.queue = JobQueue()
 
     def follow_pages(self):
         first = self.machines[0]
-        issue_certificates(self.machines)
+        issue_certificates(self.issuer, self.machines)
         zookeeper.set_up(self.machines)
         report(f"ZooKeeper {zookeeper.version(first)} has a quorum")
         on_each(self.servers, lambda server: server.set_up())
@@ -55,6 +57,17 @@ class Scenario:
             worker.start()
         self._wait_for_jobs("starting their units")
 
+    def replace_dead_machine(self):
+        *survivors, machine = self.machines
+        stop_hard([machine])
+        self.queue.wait_for_progress(self.workers)
+        machine.install_system()
+        machine.boot()
+        machine.connect()
+        issue_certificates(self.issuer, [machine])
+        zookeeper.start_replacement(machine, survivors)
+        self._wait_for_jobs(f"the replacement of {machine.name}")
+
     def reboot_in_turn(self):
         for machine in self.machines:
             machine.stop()
@@ -62,10 +75,10 @@ class Scenario:
             self._wait_for_jobs(f"a reboot of {machine.name}")
 
     def restart_workers_during_outage(self):
-        *others, last = self.machines
+        last = self.machines[-1]
         stop_hard([last])
-        on_each(self._workers_on(*others), Worker.restart)
-        self.queue.wait_for_progress(self._workers_on(*others))
+        on_each(self.workers, Worker.restart)
+        self.queue.wait_for_progress(self.workers)
         boot_with_late_address(last)
         self._wait_for_jobs(f"restarting while {last.name} was down")
 
@@ -75,7 +88,7 @@ class Scenario:
         self._wait_for_jobs("a hard stop of all machines")
 
     def renew_certificates(self):
-        issue_certificates(self.machines)
+        issue_certificates(self.issuer, self.machines)
         zookeeper.renew_certificates(self.machines)
         for server in self.servers:
             server.renew_certificate()
@@ -96,8 +109,8 @@ class Scenario:
                 assert found == str(expected), f"{store.NAME}: {account} has {found} instead of {expected}"
             report(f"{store.NAME}: none of {self.queue.created[store.NAME]} jobs was lost, doubled or failed")
 
-    def _workers_on(self, *machines):
-        return [worker for worker in self.workers if worker.machine in machines]
+    def _workers_on(self, machine):
+        return [worker for worker in self.workers if worker.machine is machine]
 
     def _wait_for_jobs(self, event):
         zookeeper.wait_for_quorum(self.machines)
@@ -115,6 +128,7 @@ def main(base, disks, logs):
         report(f"booted three machines with Debian {machines[0].run('cat /etc/debian_version')}")
         scenario = Scenario(machines)
         scenario.follow_pages()
+        scenario.replace_dead_machine()
         scenario.reboot_in_turn()
         scenario.restart_workers_during_outage()
         scenario.stop_all_machines()

@@ -19,7 +19,7 @@ class _WorkerSection(Section):
 
 
 class Worker:
-    """A machine's second worker needs a ``suffix`` for its user, unit and directories."""
+    """Each additional worker on a machine needs a ``suffix`` for its user, unit and directories."""
 
     def __init__(self, machine, store, suffix=""):
         self.machine, self.store = machine, store

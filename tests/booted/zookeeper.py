@@ -1,4 +1,4 @@
-"""Following setup-zookeeper.md."""
+"""Following setup-zookeeper.md, and the runbook that replaces one of its machines."""
 
 import re
 import shutil
@@ -10,12 +10,12 @@ from .sections import Section
 
 _START = Section("setup-zookeeper.md", "Start the servers")
 _NAMESPACE = Section("setup-zookeeper.md", "Create the namespace")
+_REPLACE = Section("upgrade-zookeeper.md", "Replacing a dead machine")
 # The page's status command sends the same request, but starts Java, which is too expensive for frequent polling.
 _STATUS = "(exec 3<>/dev/tcp/127.0.0.1/2181 && echo srvr >&3 && timeout 30 cat <&3)"
 
 
-def set_up(machines):
-    """Start the servers. The first machine gets the passwords."""
+def _start(machines):
     settings, unit = _START.blocks("text")
     on_each(machines, lambda machine: machine.run(_START.block("sh").replace("NUMBER", str(machine.number))))
     for machine in machines:
@@ -23,6 +23,11 @@ def set_up(machines):
         machine.write(_START.span(".service"), unit)
         machine.open_ports(_START.ports())
         machine.run(_START.span("systemctl"))
+
+
+def set_up(machines):
+    """Start the servers. The first machine gets the passwords."""
+    _start(machines)
     wait_for_quorum(machines)
     wait_for_quorum(machines, _START.span("zkServer.sh"))
     assert "LEADER ELECTION TOOK" in machines[0].run(_START.span("journalctl")), "ZooKeeper logs nothing"
@@ -30,11 +35,20 @@ def set_up(machines):
     assert _NAMESPACE.span("Created") in output, output
 
 
+def start_replacement(machine, survivors):
+    wait_for_quorum(survivors, _REPLACE.span("zkServer.sh"))
+    _start([machine])
+    wait_for_quorum([*survivors, machine], _START.span("zkServer.sh"))
+    nodes = machine.run("/usr/share/zookeeper/bin/zkCli.sh -server 127.0.0.1:2181 ls /")
+    assert "[zkfence, zookeeper]" in nodes, f"{machine.name} did not copy the leader's data:\n{nodes}"
+
+
 def wait_for_quorum(machines, status=_STATUS):
     def modes():
         return sorted(re.findall(r"Mode: (\w+)", "\n".join(machine.run(f"{status} || :") for machine in machines)))
 
-    wait_until(lambda: modes() == ["follower", "follower", "leader"], "all three ZooKeeper servers are in the quorum")
+    expected = ["follower"] * (len(machines) - 1) + ["leader"]
+    wait_until(lambda: modes() == expected, f"{len(machines)} ZooKeeper servers are in the quorum")
 
 
 def wait_for_start(machine):
