@@ -34,8 +34,9 @@ with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
     run(must_fail(remedy))
 
     assert run(f"stat -c '%u:%g %a' {store}") == "65534:4242 2750"
+    assert run("stat -c '%u %A' /srv/reports").startswith("0 drwxr-")  # no worker can create a second store there
     assert (volume / "lost+found").is_dir()
-    run(f"chown root {volume} {store}")  # the drill's worker runs as root
+    run(f"chown root {store}")  # the drill's worker runs as root
     with pytest.raises(UnsafeStore):
         FileReceiver(volume)
     reports.audit(str(store), reports.acknowledged)
