@@ -34,11 +34,13 @@ with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
     run(must_fail(remedy))
 
     assert run(f"stat -c '%u:%g %a' {store}") == "65534:4242 2750"
-    assert run("stat -c '%u %A' /srv/reports").startswith("0 drwxr-")  # no worker can create a second store there
+    assert run("stat -c %u /srv/reports/.zkfence") == "65534"  # or the worker's error would be about the owner
     assert (volume / "lost+found").is_dir()
-    run(f"chown root {store}")  # the drill's worker runs as root
-    with pytest.raises(UnsafeStore):
+    run("chown -R root /srv/reports")  # the drill's worker runs as root
+    with pytest.raises(UnsafeStore, match="This store has moved"):
         FileReceiver(volume)
+    for command in (check, "zkfence get report-7 --store /srv/reports"):
+        assert "This store has moved" in run(command, status=1)
     reports.audit(str(store), reports.acknowledged)
 
     run = Operator({"/srv": str(volume), "/backup": str(top), "/mnt/new": f"{top}/new"}).run
