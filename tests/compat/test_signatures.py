@@ -36,6 +36,11 @@ def is_argument_check(each: griffe.Breakage) -> bool:
     return each.kind is griffe.BreakageKind.OBJECT_REMOVED and each.obj.name == "__new__"
 
 
+def is_base_class(each: griffe.Breakage) -> bool:
+    """griffe also reports a private base class that has moved. `test_interface` compares the public ancestors."""
+    return each.kind is griffe.BreakageKind.CLASS_REMOVED_BASE
+
+
 def load(top: Path) -> dict[str, griffe.Module]:
     loader = griffe.GriffeLoader(search_paths=[top, top / "receivers"], allow_inspection=False)
     # Without try_relative_path=False, griffe would load the current sources from the working directory.
@@ -59,5 +64,6 @@ def test_signatures_are_backward_compatible(
 ) -> None:
     before = load(old_sources(release))
     breaks = [each for package in PACKAGES for each in griffe.find_breaking_changes(before[package], now[package])]
-    changed = sorted({describe(each) for each in breaks if not is_configured(each) and not is_argument_check(each)})
+    exempt = is_configured, is_argument_check, is_base_class
+    changed = sorted({describe(each) for each in breaks if not any(applies(each) for applies in exempt)})
     assert not changed, "\n".join(changed)

@@ -23,4 +23,5 @@ class Grant:
 
 def stamp(token: int, op: int | None = 1, **changes: Any) -> Stamp:
     """Return a stamp for the same holder as a `Grant` with this token. ``changes`` overrides its fields."""
-    return Stamp(Token(token), **({"lock": LOCK, "holder": f"guid-{token}", "op": op} | changes))
+    fields: dict[str, Any] = {"lock": LOCK, "holder": f"guid-{token}", "op": op, **changes}
+    return Stamp(Token(token), **fields)

@@ -80,7 +80,8 @@ class RaceChecks(Checks):
         first = stepper.prepare(old_holder)
         for step in stepper.stops(partial(late, first), self.stops):
             old = stepper.prepare(old_holder)
-            _, (handle, seen) = stepper.interleave(partial(late, old), partial(newer, old.resource), step)
+            _, claimed = stepper.interleave(partial(late, old), partial(newer, old.resource), step)
+            handle, seen = claimed
             where = f"stopped before line {step} of its {action}"
             mark = bench.mark(old.resource)
             assert (mark.token, mark.holder, mark.op) == (8, "guid-8", 1), f"an older holder moved the mark, {where}"
