@@ -1,83 +1,27 @@
 """Two Galera nodes: row locks are local to a node, and a write on one aborts conflicting transactions on the other."""
 
 import contextlib
-import os
-import shutil
-import socket
-import subprocess
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 
 import pymysql
 import pytest
 
+from tests.tools.galera import cluster, needs_galera, partitioned
 from tests.tools.waiting import eventually
-from zkfence_receivers import Mode, MySQLReceiver, StaleToken
+from zkfence_receivers import Mode, MySQLReceiver, OutcomeUnknown, StaleToken, StoreFailed
 from zkfence_receivers.conformance import Grant
-from zkfence_receivers.testing import LocalMariaDB
 
 from .tools.bench import Bench, add
 
-PROVIDER = Path(os.environ.get("GALERA_PROVIDER", "/usr/lib/galera/libgalera_smm.so"))
-pytestmark = pytest.mark.skipif(
-    not (PROVIDER.exists() and shutil.which("wsrep_sst_mysqldump")), reason="needs Galera: set GALERA_PROVIDER"
-)
+pytestmark = [needs_galera, pytest.mark.slow]
 
 
-class Node(LocalMariaDB):
-    """A Galera node. It starts from a copy of ``seed``'s data, so that an incremental state transfer is enough."""
-
-    def __init__(self, seed=None, peer=""):
-        # No other test and no outgoing connection uses this loopback address, so the ports stay free.
-        with socket.create_server(("127.0.9.9", 0)) as one, socket.create_server(("127.0.9.9", 0)) as two:
-            self.address, transfers = (f"127.0.9.9:{each.getsockname()[1]}" for each in (one, two))
-        options = f"gmcast.listen_addr=tcp://{self.address};ist.recv_addr={transfers};gcache.size=4M"
-        config = {
-            "binlog_format": "ROW",
-            "wsrep_on": "ON",
-            "wsrep_provider": PROVIDER,
-            "wsrep_provider_options": f'"{options};evs.suspect_timeout=PT60S;evs.inactive_timeout=PT90S"',
-            "wsrep_cluster_address": f"gcomm://{peer}",
-            "wsrep_node_address": self.address,
-            "wsrep_sst_method": "mysqldump",
-        }
-        super().__init__(config=config)
-        self._seed = seed
-        if seed:
-            self._password = seed.password
-
-    def _prepare(self, binary):
-        self._config["wsrep_sst_receive_address"] = f"{self.host}:{self.port}"
-        self._config["wsrep_sst_auth"] = f"root:{self.password}"
-        return super()._prepare(binary)
-
-    def _make_database(self, binary, config, **options):
-        if self._seed:
-            subprocess.run(["cp", "-a", self._seed._data, self._data], check=True)
-        else:
-            super()._make_database(binary, config, **options)
-
-    def is_ready(self):
-        try:
-            with self.connect(database=None) as connection, connection.cursor() as cursor:
-                cursor.execute("SHOW STATUS LIKE 'wsrep_ready'")
-                return cursor.fetchone()[1] == "ON"
-        except pymysql.OperationalError:  # A node disconnects its clients while it joins the cluster.
-            return False
-
-
-@pytest.fixture
+@pytest.fixture(scope="module")
 def nodes():
-    with Node() as seed:
-        eventually(seed.is_ready, "the node is ready")
-        seed.stop()
-        with Node(seed) as first:
-            eventually(first.is_ready, "the node is ready")
-            with Node(seed, first.address) as second:
-                eventually(second.is_ready, "the node is ready")
-                yield first, second
+    with cluster() as nodes:
+        yield nodes
 
 
-@pytest.mark.slow
 def test_stale_workers_do_not_abort_holder_on_other_node(nodes):
     first, second = nodes
     with contextlib.closing(Bench(first)) as bench, second.connect() as probe, contextlib.ExitStack() as old_block:
@@ -95,3 +39,62 @@ def test_stale_workers_do_not_abort_holder_on_other_node(nodes):
             bench.open().claim("r", Grant(6, mode=Mode.READ))
         bench.sql("SET wsrep_sync_wait = 1")
         assert bench.numbers == [2]
+
+
+@contextlib.contextmanager
+def delayed_deletion(bench, other_node):
+    """Delete the rows 1 and 2 through ``other_node``. The bench's node reaches row 2 only when this block ends."""
+    with bench.connect() as local, local.cursor() as cursor:
+        cursor.execute("SET wsrep_on = OFF")  # replicated changes wait for such a session, instead of aborting it
+        cursor.execute("SELECT n FROM numbers WHERE n = 1 FOR UPDATE")
+        other_node.sql(f"DELETE FROM {bench.database}.numbers WHERE n < 3")
+        eventually(bench.waiting, "the deletion waits for row 1")
+        yield
+
+
+@pytest.fixture
+def bench(nodes):
+    """A database on the node that loses the quorum in a partition, with the rows 1 and 2."""
+    bench = Bench(nodes[1])
+    with bench.connection:
+        add(bench.connection, 1, 2)
+        yield bench
+    for store in bench._open:  # the database is not dropped, because the node closes its connections when it rejoins
+        store.close()
+
+
+def test_changes_in_flight_during_partition_have_unknown_outcome(nodes, bench):
+    """The node reports error 1180 for the write and a deadlock for the block, although the majority can commit both."""
+    majority, minority = nodes
+    written, late = (bench.open().claim(name, Grant(7)) for name in ("written", "late"))
+    with contextlib.ExitStack() as block, ThreadPoolExecutor() as pool, contextlib.ExitStack() as partition:
+        connection = block.enter_context(bench.open().claim("r", Grant(7)).transaction())
+        # Only this node knows of the lock. The deletion aborts the block here, but the majority sees no conflict.
+        connection.cursor().execute("SELECT n FROM numbers WHERE n = 2 FOR UPDATE")
+        add(connection, 3)
+        with delayed_deletion(bench, majority):
+            waits = minority.status("Innodb_row_lock_waits")
+            partition.enter_context(partitioned(majority, minority))
+            changes = [pool.submit(written.write, b"new"), pool.submit(block.close)]
+            eventually(lambda: minority.commits_in_flight() == 2, "both changes are sent")
+        eventually(lambda: minority.status("Innodb_row_lock_waits") != waits, "the deletion reaches row 2")
+        minority.leave_cluster()
+        assert [type(change.exception()) for change in changes] == [OutcomeUnknown] * 2
+        with pytest.raises(StoreFailed, match="nothing was changed") as rejected:
+            late.write(b"never sent")
+        assert isinstance(rejected.value.__cause__, pymysql.OperationalError)
+    with MySQLReceiver(majority.url_at(majority.port, bench.database)) as store:
+        assert store.claim("late", Grant(8)).read() is None
+
+
+def test_conflict_that_commit_reports_with_quorum_raises_driver_error(nodes, bench):
+    other, node = nodes
+    with contextlib.ExitStack() as block, ThreadPoolExecutor() as pool:
+        connection = block.enter_context(bench.open().claim("r", Grant(7)).transaction())
+        connection.cursor().execute("UPDATE numbers SET n = 3 WHERE n = 2")
+        failures = node.status("wsrep_local_cert_failures")
+        with delayed_deletion(bench, other):
+            commit = pool.submit(block.close)
+            eventually(lambda: node.status("wsrep_local_cert_failures") != failures, "the cluster rejects the block")
+        error = commit.exception()
+    assert (type(error), error.args[0], bench.numbers) == (pymysql.OperationalError, 1213, [])

@@ -7,6 +7,7 @@ import pymysql
 import pytest
 from django.db import migrations
 
+from tests.tools.galera import needs_galera
 from tests.tools.waiting import eventually
 from zkfence_receivers import Mode, MySQLReceiver, StoreFailed, TransactionEnded
 from zkfence_receivers._sql._protection import ProtectedTable
@@ -443,7 +444,7 @@ nodes = test_galera.nodes
 
 
 @pytest.mark.long
-@test_galera.pytestmark
+@needs_galera
 def test_fence_on_other_galera_node_aborts_stale_caller(nodes):
     first, second = nodes
     with contextlib.closing(Bench(first)) as bench, bench.connect() as old, second.connect() as new:
