@@ -1,11 +1,14 @@
-"""A streaming standby of a `LocalPostgres`, and the steps of a switchover."""
+"""A streaming standby of a `LocalPostgres`, the steps of a switchover, and a late cancellation."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 from zkfence_receivers.testing import LocalPostgres
+from zkfence_receivers.testing._signals import freeze, thaw
 
 from .waiting import eventually
 
@@ -32,6 +35,20 @@ class PostgresStandby(LocalPostgres):
     def promote(self) -> None:
         with self.connect(autocommit=True) as connection:
             assert connection.execute("SELECT pg_promote()").fetchone() == (True,)
+
+
+@contextmanager
+def cancelled_once_confirmed(primary: LocalPostgres, backends: list[int]) -> Iterator[None]:
+    """Cancel commits just after their wait for a synchronous standby has ended. The block must let that wait end."""
+    with ExitStack() as stopped:
+        for pid in backends:
+            freeze(pid)
+            stopped.callback(thaw, pid)
+        yield
+        with primary.connect(autocommit=True) as connection:
+            connection.execute("SELECT pg_logical_emit_message(true, '', '')")  # commits are confirmed in order
+            for pid in backends:
+                connection.execute("SELECT pg_cancel_backend(%s)", [pid])
 
 
 def restart_as_standby(server: LocalPostgres, primary: LocalPostgres | None = None) -> None:

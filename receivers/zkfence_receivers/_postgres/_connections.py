@@ -24,7 +24,7 @@ from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._store_options import reject_store_options
 from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
-from ._drivers import is_lost
+from ._drivers import is_lost, may_have_committed
 from ._sessions import LIFETIME, PROBE, READ_ONLY, RESET_ROLE, ROLE_AT_COMMIT, Turn, alias_of, note_probe, session_user
 from ._settings import PostgresSettings
 from ._steps import (
@@ -349,7 +349,7 @@ class BorrowedConnection:
             self._take(self._connections.renew)
             return []
         connection = self.get()
-        with detect_disconnect(connection):
+        with detect_disconnect(connection, commits=isinstance(step, Send) and step.commit):
             match step:
                 case Rollback():
                     connection.rollback()
@@ -440,8 +440,13 @@ def drive(steps: Steps[T], execute: Callable[[Step], list[Result]]) -> T:
 
 
 @contextlib.contextmanager
-def detect_disconnect(connection: Connection | AsyncConnection) -> Generator[None, None, None]:
-    """Raise `ConnectionLost` if the connection breaks, or if the synchronous standby does not confirm a commit."""
+def detect_disconnect(
+    connection: Connection | AsyncConnection, *, commits: bool = False
+) -> Generator[None, None, None]:
+    """Raise `ConnectionLost` if the connection breaks, or if the synchronous standby does not confirm a commit.
+
+    ``commits`` means that the statements end with COMMIT. A cancellation that leaves its outcome open then counts too.
+    """
     unconfirmed = []
 
     def on_notice(notice: psycopg.errors.Diagnostic) -> None:
@@ -453,11 +458,13 @@ def detect_disconnect(connection: Connection | AsyncConnection) -> Generator[Non
     try:
         yield
     except psycopg.Error as error:
-        if is_lost(connection):
+        if is_lost(connection) or (commits and may_have_committed(connection, error)):
             raise ConnectionLost(error) from error
         if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
             READ_ONLY.add(connection)
         raise
+    except IndexError as error:  # psycopg expects no error after the last result of a pipeline
+        raise ConnectionLost(psycopg.OperationalError("the server reported an error after its last result")) from error
     finally:
         connection.remove_notice_handler(on_notice)
     if unconfirmed:

@@ -252,7 +252,7 @@ class BorrowedConnection:
             await self._take(self._connections.renew)
             return []
         connection = await self.get()
-        with detect_disconnect(connection):
+        with detect_disconnect(connection, commits=isinstance(step, Send) and step.commit):
             match step:
                 case Rollback():
                     await connection.rollback()

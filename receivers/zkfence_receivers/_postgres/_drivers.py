@@ -56,6 +56,15 @@ def is_lost(connection: Any) -> bool:
     return status_of(connection) in (TransactionStatus.UNKNOWN, TransactionStatus.ACTIVE)
 
 
+def may_have_committed(connection: Any, error: psycopg.Error) -> bool:
+    """Return whether statements that end with COMMIT may have committed despite ``error``.
+
+    A server that logs the COMMIT (log_min_duration_statement) can report a cancellation after the commit has succeeded.
+    The cancellation of an earlier statement would have left the failed transaction open.
+    """
+    return isinstance(error, psycopg.errors.QueryCanceled) and status_of(connection) is TransactionStatus.IDLE
+
+
 def is_reported_on(connection: Any, setting: str) -> bool:
     """Return whether the server last reported the setting as ``on``.
 

@@ -39,6 +39,7 @@ from zkfence_receivers import (
 from zkfence_receivers._postgres import _receiver_async
 from zkfence_receivers.conformance._grant import stamp
 
+from ..postgres.test_cancelled_commit import cancel_after_commit
 from ..postgres.test_standby import unreachable_standby
 from .tools.databases import Grant, Pooled, Postgres
 from .tools.orms import Asyncio, Asyncpg, DjangoPsycopg2, Psycopg2, name_of
@@ -216,6 +217,19 @@ def test_cancelled_wait_for_standby_is_repeated(db, orm, claimed):
             eventually(lambda: request.done() or waiting() - {first}, "it returns or waits again")
             assert not request.done()
         request.result()
+    assert 2 in db.things
+
+
+@on(Asyncio, Asyncpg, Psycopg2, databases=[Private])
+def test_block_that_committed_despite_cancellation_succeeds(db, orm):
+    handle = orm.claim()
+
+    def block():
+        with orm.block(handle):
+            orm.run("SET log_min_duration_statement = 0")
+            orm.add(2)
+
+    cancel_after_commit(db, block)
     assert 2 in db.things
 
 
