@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import pickle
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -452,6 +453,13 @@ def test_half_done_pipeline_forbids_restarting_any_job(server: LocalRedis, direc
             pipe.incr("sold")
     assert str(raised.value).endswith("do not restart the job, even if it records its id")
     assert "unless" not in str(raised.value)
+    error = raised.value
+    copies = pickle.loads(pickle.dumps(error)), OutcomeUnknown(*error.args)  # Celery rebuilds it from its message
+    assert [each.half_done for each in (error, *copies)] == [True] * 3
+
+
+def test_lost_response_is_not_half_done_whatever_the_resource_is_called() -> None:
+    assert not OutcomeUnknown("HALFDONE", stamp(7), "the connection was closed").half_done
 
 
 def responds(client: redis.Redis) -> bool:

@@ -2,7 +2,8 @@
 
 import asyncio
 import os
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -12,7 +13,7 @@ import redis.asyncio
 import zkfence
 from tests.tools.lossy_proxy import Proxy
 from tests.tools.tiers import slow
-from tests.tools.waiting import TIMEOUT
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence.testing import MemoryZooKeeper
 from zkfence_receivers import OutcomeUnknown, RedisReceiver, RetryableError, StaleToken, StoreFailed, UnsafeStore, aio
 from zkfence_receivers.conformance import Grant, stamp
@@ -109,6 +110,50 @@ def test_readonly_response_through_sentinel_is_retryable():
             with demoted(setup.master), pytest.raises(UnsafeStore) as caught:
                 handle.write(b"data")
     assert isinstance(caught.value, RetryableError)
+
+
+@pytest.fixture(scope="module")
+def watched():
+    with LocalRedisSentinel() as setup:
+        yield setup
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def through_sentinel(request, watched):
+    """A store that waits for a replica, and whose client does not retry. ``result`` completes a call."""
+    is_async = request.param == "asyncio"
+    with asyncio.Runner() as loop, watched.master.client() as admin:
+        eventually(lambda: admin.flushall() and admin.wait(1, 100), "the replica follows")
+        sentinel = (redis.asyncio if is_async else redis).Sentinel([("127.0.0.1", watched.port)])
+        client = sentinel.master_for(watched.name, socket_timeout=TIMEOUT)
+        store = (aio.RedisReceiver if is_async else RedisReceiver)(client, replicas=1, replicas_timeout=TIMEOUT)
+        result = loop.run if is_async else lambda value: value
+        yield SimpleNamespace(handle=result(store.claim("r", Grant(7))), result=result, admin=admin)
+        for each in client, *sentinel.sentinels:
+            result(each.aclose() if is_async else each.close())
+
+
+@pytest.mark.slow
+def test_demotion_during_wait_for_replicas_is_unknown(watched, through_sentinel):
+    worker = through_sentinel
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        watched.replica.pause()
+        stack.callback(watched.replica.resume)
+        writing = pool.submit(lambda: worker.result(worker.handle.write(b"new")))
+        eventually(lambda: worker.admin.info()["blocked_clients"], "the write waits")
+        with demoted(watched.master):
+            assert type(writing.exception()) is OutcomeUnknown
+    assert worker.admin.get("zkfence:{r}:data") == b"new"
+
+
+@pytest.mark.slow
+def test_demotion_before_write_that_would_wait_is_retryable(watched, through_sentinel):
+    worker = through_sentinel
+    with demoted(watched.master), pytest.raises(UnsafeStore) as caught:
+        worker.result(worker.handle.write(b"new"))
+    assert isinstance(caught.value, RetryableError)
+    assert isinstance(caught.value.__cause__, redis.ConnectionError)
+    assert worker.admin.get("zkfence:{r}:data") is None
 
 
 @pytest.fixture(scope="module", params=["redis", "valkey"])

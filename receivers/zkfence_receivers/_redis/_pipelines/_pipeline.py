@@ -109,8 +109,8 @@ class Pipeline(PipelineBase):
         already recorded. If the pipeline was created without ``also=``, you get the retry's own error, such as
         `OutOfOrder` if a later request of the grant has been accepted. With ``also=``, you get `OutcomeUnknown` again.
 
-        If the error reports ``HALFDONE``, part of the pipeline may have been applied. Neither resend it nor restart the
-        job, even one that records its id, before you have corrected the keys.
+        If the error has ``half_done`` set, part of the pipeline may have been applied. Neither resend it nor restart
+        the job, even one that records its id, before you have corrected the keys.
 
         This also works after the lock was released. In a child forked from the holder, it raises ``ForkedError``.
         """
