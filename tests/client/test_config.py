@@ -14,7 +14,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
+from kazoo.security import OPEN_ACL_UNSAFE, make_acl, make_digest_acl
 from typer.testing import CliRunner
 
 import zkfence
@@ -188,6 +188,24 @@ def test_secret_file_is_reread_and_decoded_verbatim(tmp_path, encoding):
     config = load({}, environment=True)
     (tmp_path / "auth").write_bytes('digest:worker: "é" # x \r\n \r\n'.encode(encoding))
     assert config.credentials() == ([("digest", 'worker: "é" # x ')], None)
+
+
+@pytest.mark.parametrize("separator", [",", ", ", "\n", "\r\n", "\r", ",\n", " \n\n  "])
+def test_acl_file_separates_entries_with_commas_or_line_breaks(monkeypatch, tmp_path, separator):
+    subject = "CN=Report worker, OU=Data,O=Example Ltd"
+    entries = f"digest:{ACL.id.id}:cdrwa", f"x509:{subject}:r", "world:anyone:r"
+    (tmp_path / "acl").write_bytes(f"\n{separator.join(entries)}\n".encode())
+    monkeypatch.delenv("ZKFENCE_ACL")
+    monkeypatch.setenv("ZKFENCE_ACL_FILE", str(tmp_path / "acl"))
+    expected = [ACL, make_acl("x509", subject, read=True), make_acl("world", "anyone", read=True)]
+    assert list(load({}, environment=True).acl) == expected
+
+
+@pytest.mark.parametrize("text", ["{0} {0}", "{0};{0}", "{0}\nworker"])
+def test_acl_error_names_separators(monkeypatch, text):
+    monkeypatch.setenv("ZKFENCE_ACL", text.format(f"digest:{ACL.id.id}:cdrwa"))
+    with pytest.raises(ValueError, match="separated by commas or line breaks"):
+        load({}, environment=True)
 
 
 def test_bom_and_crlf_in_variables_are_ignored(monkeypatch):
