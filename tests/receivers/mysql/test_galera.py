@@ -56,6 +56,7 @@ def delayed_deletion(bench, other_node):
 def bench(nodes):
     """A database on the node that loses the quorum in a partition, with the rows 1 and 2."""
     bench = Bench(nodes[1])
+    bench.sql("SET GLOBAL wsrep_dirty_reads = ON")  # the harder case: a node without a quorum still answers queries
     with bench.connection:
         add(bench.connection, 1, 2)
         yield bench
