@@ -99,6 +99,15 @@ def is_response_to(response: object, action: str) -> bool:
     return response == (b"reset" if action == "reset" else _ADMITTED) and action not in _WITH_REPLY
 
 
+def is_rejection(response: object) -> bool:
+    """Return whether a call's response shows that its change was not applied, not even by an earlier attempt."""
+    if not isinstance(response, list) or not response:
+        return False
+    if response[0] == ALSO:
+        return is_rejection(response[2])
+    return response[0] in _NOT_DONE and response[0] != Verdict.DUPLICATE.encode()
+
+
 def read_result(resource: str, response: object) -> CallResult:
     """Parse a call's response. Raises `MarkCorrupt`, or `StoreFailed` if the request or its data key is invalid."""
     if response == _ADMITTED:

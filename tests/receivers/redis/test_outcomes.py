@@ -133,17 +133,49 @@ def through_sentinel(request, watched):
             result(each.aclose() if is_async else each.close())
 
 
-@pytest.mark.slow
-def test_demotion_during_wait_for_replicas_is_unknown(watched, through_sentinel):
-    worker = through_sentinel
+def interrupt_wait(watched, worker, change, how="demotion"):
+    """Interrupt ``change`` while it waits for the replica, and return its error."""
     with ThreadPoolExecutor() as pool, ExitStack() as stack:
         watched.replica.pause()
         stack.callback(watched.replica.resume)
-        writing = pool.submit(lambda: worker.result(worker.handle.write(b"new")))
-        eventually(lambda: worker.admin.info()["blocked_clients"], "the write waits")
-        with demoted(watched.master):
-            assert type(writing.exception()) is OutcomeUnknown
-    assert worker.admin.get("zkfence:{r}:data") == b"new"
+        running = pool.submit(lambda: worker.result(change()))
+        eventually(lambda: running.done() or worker.admin.info()["blocked_clients"], "the change waits")
+        if how == "demotion":
+            stack.enter_context(demoted(watched.master))
+        else:
+            worker.admin.client_kill_filter(_type="normal", skipme=True)
+        return running.exception()
+
+
+@pytest.mark.slow
+def test_demotion_during_wait_for_replicas_is_unknown(watched, through_sentinel):
+    worker = through_sentinel
+    error = interrupt_wait(watched, worker, lambda: worker.handle.write(b"new"))
+    assert (type(error), error.half_done, worker.admin.get("zkfence:{r}:data")) == (OutcomeUnknown, False, b"new")
+
+
+@pytest.mark.slow
+def test_stale_write_stays_retryable_despite_demotion_during_wait(watched, through_sentinel):
+    worker = through_sentinel
+
+    def write_after_newer_claim():
+        RedisReceiver(worker.admin, durability="asserted").claim("r", Grant(8))
+        return worker.handle.write(b"late")
+
+    assert isinstance(interrupt_wait(watched, worker, write_after_newer_claim), RetryableError)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["demotion", "disconnection"])
+def test_interrupted_wait_does_not_hide_half_done_change(watched, through_sentinel, how):
+    worker = through_sentinel
+    worker.result(worker.handle.write(b"data"))
+    worker.admin.execute_command("ACL", "SETUSER", "default", "-set")
+    try:
+        error = interrupt_wait(watched, worker, worker.handle.delete, how)
+    finally:
+        worker.admin.execute_command("ACL", "SETUSER", "default", "+@all")
+    assert error.half_done
 
 
 @pytest.mark.slow

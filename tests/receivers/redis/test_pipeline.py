@@ -569,7 +569,7 @@ def test_maximum_arguments_and_many_commands_are_supported(client: redis.Redis, 
 def test_undo_limit_error_warns_against_moving_del_of_rebuild(client: redis.Redis, handle: RedisHandle) -> None:
     client.hset("counts", "old", os.urandom(2000))
     with (
-        pytest.raises(StoreFailed, match="Never move a DEL after the commands that refill its key"),
+        pytest.raises(StoreFailed, match="last if no later command uses its keys"),
         handle.pipeline(undo_limit=1000) as pipe,
     ):
         pipe.delete("counts").hset("counts", "a", 1).hincrby("counts", "total", 1)
