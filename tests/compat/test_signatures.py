@@ -41,6 +41,11 @@ def is_base_class(each: griffe.Breakage) -> bool:
     return each.kind is griffe.BreakageKind.CLASS_REMOVED_BASE
 
 
+def is_exit_parameter(each: griffe.Breakage) -> bool:
+    """Python calls ``__exit__`` with three positional arguments, so ``*exception`` may be replaced by three names."""
+    return each.kind is griffe.BreakageKind.PARAMETER_REMOVED and each.obj.name == "__exit__"
+
+
 def load(top: Path) -> dict[str, griffe.Module]:
     loader = griffe.GriffeLoader(search_paths=[top, top / "receivers"], allow_inspection=False)
     # Without try_relative_path=False, griffe would load the current sources from the working directory.
@@ -64,6 +69,6 @@ def test_signatures_are_backward_compatible(
 ) -> None:
     before = load(old_sources(release))
     breaks = [each for package in PACKAGES for each in griffe.find_breaking_changes(before[package], now[package])]
-    exempt = is_configured, is_argument_check, is_base_class
+    exempt = is_configured, is_argument_check, is_base_class, is_exit_parameter
     changed = sorted({describe(each) for each in breaks if not any(applies(each) for applies in exempt)})
     assert not changed, "\n".join(changed)
