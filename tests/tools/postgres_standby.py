@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 from zkfence_receivers.testing import LocalPostgres
-from zkfence_receivers.testing._signals import freeze, thaw
+from zkfence_receivers.testing._signals import freeze
 
 from .waiting import eventually
 
@@ -43,7 +45,7 @@ def cancelled_once_confirmed(primary: LocalPostgres, backends: list[int]) -> Ite
     with ExitStack() as stopped:
         for pid in backends:
             freeze(pid)
-            stopped.callback(thaw, pid)
+            stopped.callback(os.kill, pid, signal.SIGCONT)
         yield
         with primary.connect(autocommit=True) as connection:
             connection.execute("SELECT pg_logical_emit_message(true, '', '')")  # commits are confirmed in order
