@@ -31,6 +31,7 @@ class Node(LocalMariaDB):
             self.address, transfers = (f"127.0.9.9:{each.getsockname()[1]}" for each in (one, two))
         options = (
             f"gmcast.listen_addr=tcp://{self.address};ist.recv_addr={transfers};gcache.size=16M;pc.weight={weight};"
+            "gmcast.peer_timeout=PT60S;"  # closing the connection to a paused node would discard what it has not read
             "evs.send_window=64;evs.user_send_window=32"  # by default, only two changes can be in flight
         )
         config = {
@@ -102,12 +103,12 @@ def cluster():
 @contextlib.contextmanager
 def partitioned(majority, minority):
     """Pause ``majority``, which receives the changes that ``minority`` has sent only when the block ends."""
-    majority.configure(_SHORT_TIMEOUTS)  # or it would not notice that the other node has left
     majority.pause()
     try:
         yield
     finally:
         majority.resume()
+    majority.configure(_SHORT_TIMEOUTS)  # or it would not notice that the other node has left
     eventually(minority.is_ready, "the node has rejoined", every=0.1)
     for node in majority, minority:
         node.configure(_LONG_TIMEOUTS)
