@@ -72,7 +72,8 @@ def test_write_that_committed_despite_cancellation_succeeds(bench, kind, has_pip
         async with opened(bench, kind) as store:
             await done(store.apply_stamped("r", b"new", stamp(7)))
 
-    monkeypatch.setattr(psycopg.Pipeline, "is_supported", lambda *_: has_pipelines)
+    for pipeline in psycopg.Pipeline, psycopg.AsyncPipeline:
+        monkeypatch.setattr(pipeline, "is_supported", lambda *_: has_pipelines)
     cancel_after_commit(bench, lambda: asyncio.run(write()))
     assert bench.open().claim("r", Grant(8)).read() == b"new"
 
