@@ -1,0 +1,76 @@
+"""An interrupt during one of the receiver's statements must leave the ORM with a connection that works."""
+
+import itertools
+import logging
+
+import pymysql
+import pytest
+
+from zkfence_receivers import StaleToken, TransactionEnded
+
+from .tools.databases import Grant, MariaDB
+from .tools.orms import Core, Django, Mysqlclient, SyncSession, only
+
+
+class TimeLimit(Exception):
+    """Like Celery's soft time limit, this is an ordinary exception."""
+
+
+@only(Core, SyncSession, on=MariaDB)
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, TimeLimit])
+def test_queries_return_their_own_rows_after_an_unread_response(orm, monkeypatch, caplog, interrupt):
+    read, remaining = pymysql.Connection._read_query_result, 0
+
+    def interrupted(connection, **options):
+        nonlocal remaining
+        remaining -= 1
+        if remaining == 0:
+            raise interrupt
+        return read(connection, **options)
+
+    monkeypatch.setattr(pymysql.Connection, "_read_query_result", interrupted)
+    with orm.job({"r": Grant(1)}):
+        pass
+    # Interrupt the first response, then the second, and so on, until a block has no more.
+    for number in itertools.count(1):
+        remaining = number
+        try:
+            with orm.job({"r": Grant(1 + number)}):
+                pass
+        except interrupt:
+            assert [orm.run(f"SELECT {each}") for each in range(3)] == [[(0,)], [(1,)], [(2,)]]
+            orm.end("rollback")
+        else:
+            break
+    monkeypatch.undo()
+    assert number > 1
+    assert remaining > 0, "the interrupt was swallowed"
+    assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
+
+
+@only(Mysqlclient, Django, on=MariaDB)
+def test_mysqlclient_connection_is_kept_after_an_interrupt(db, orm, monkeypatch):
+    from MySQLdb.cursors import Cursor
+
+    def interrupted(cursor, *arguments):
+        monkeypatch.undo()
+        cursor.execute(*arguments)
+        raise TimeLimit
+
+    with pytest.raises(TimeLimit), orm.job({"r": Grant(7)}):  # noqa: PT012  # raised when the block exits
+        before = orm.run(db.connection_id)
+        orm.add(2)
+        monkeypatch.setattr(Cursor, "execute", interrupted)
+    assert orm.run(db.connection_id) == before
+    assert db.things == {1: 0}
+
+
+@only(Core, SyncSession, on=MariaDB)
+def test_pymysql_connection_is_kept_after_a_rejection(db, orm):
+    with orm.job({"r": Grant(8)}):
+        before = orm.run(db.connection_id)
+    with pytest.raises(StaleToken), orm.job({"r": Grant(7)}):
+        pass
+    with pytest.raises(TransactionEnded), orm.job({"r": Grant(9)}):
+        orm.run("ROLLBACK")  # the server then rejects the receiver's RELEASE SAVEPOINT
+    assert orm.run(db.connection_id) == before
