@@ -208,6 +208,20 @@ def test_acl_error_names_separators(monkeypatch, text):
         load({}, environment=True)
 
 
+@pytest.mark.parametrize("entry", ["sasl:worker:cdrw", "x509:CN=Report worker,O=Example:cdrw"])
+@pytest.mark.parametrize("separator", [" ", "\t", ";", "; ", " ; ", " # old: ", "\n#", ",\n# was "])
+def test_acl_entries_are_not_merged_into_one_identity(monkeypatch, entry, separator):
+    monkeypatch.setenv("ZKFENCE_ACL", entry + separator + entry)
+    with pytest.raises(ValueError, match="separated by commas or line breaks"):
+        load({}, environment=True)
+
+
+@pytest.mark.parametrize("subject", ["CN=Worker #1; OU=Data", "CN=urn:card reader", "1.2.3=#160161,CN=worker"])
+def test_acl_identity_may_contain_separator_characters(monkeypatch, subject):
+    monkeypatch.setenv("ZKFENCE_ACL", f"x509:{subject}:r")
+    assert list(load({}, environment=True).acl) == [make_acl("x509", subject, read=True)]
+
+
 def test_bom_and_crlf_in_variables_are_ignored(monkeypatch):
     expected = load({}, environment=True)
     for name in (
