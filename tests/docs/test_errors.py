@@ -12,6 +12,7 @@ import zkfence.etcd
 import zkfence.testing
 import zkfence.verify
 import zkfence_receivers
+from zkfence_receivers.conformance import Grant
 
 from ..tools.lossy_proxy import Proxy
 from ..tools.pages import blocks, page_path
@@ -53,3 +54,16 @@ def test_resend_example_counts_once_and_never_raises_retryable_error(zookeeper, 
         proxy.refusing = False
         assert isinstance(raised.value.__cause__, zkfence.RetryableError)
         assert (proxy.lost, client.get(stock.key("sold"))) == (2, b"2")
+
+
+def test_resend_example_does_not_repeat_half_applied_pipeline() -> None:
+    (example,) = blocks(page_path("errors.md"))
+    exec(example.code, names := {})
+    with zkfence.testing.LocalRedis() as server, server.client() as client:
+        stock = zkfence_receivers.RedisReceiver(client).claim("stock", Grant(7))
+        client.execute_command("ACL SETUSER default -set")  # INCR works, but storing the mark fails
+        with pytest.raises(zkfence_receivers.OutcomeUnknown) as raised:
+            names["count_sale"](stock)
+
+        assert raised.value.half_done
+        assert client.get(stock.key("sold")) == b"1"
