@@ -85,11 +85,13 @@ class DjangoBlock(OrmBlock):
         atomic = transaction.atomic(using=self._connection.alias)
         try:
             atomic.__enter__()
-        except Error as error:
+        except BaseException as error:
             # The connection may have been idle for hours, for example during a wait for the ZooKeeper lock, and the
             # server may have closed it, as MySQL does by default. Close Django's side too, so that the second
-            # __enter__() below reconnects.
+            # __enter__() below reconnects. An interrupt needs the close as well, because it can leave autocommit off.
             self._connection.close()
+            if not isinstance(error, Error):
+                raise
             # Libraries such as django-cacheops patch atomic() to track its nesting depth, and count even an entry that
             # failed. Exit that entry before retrying, or they would treat the retry as a nested block.
             atomic.__exit__(type(error), error, None)
@@ -181,8 +183,10 @@ class DjangoBlock(OrmBlock):
         blocks.pop(self._connection, None)  # remove it before running hooks, which may open another block
         try:
             atomic.__exit__(error and type(error), error, None)
-        except Error:
-            self._close()
+        except BaseException as failure:
+            self._close()  # an interrupt can leave autocommit off, so that later writes would never be committed
+            if not isinstance(failure, Error):
+                raise
 
     def _close(self) -> None:
         with contextlib.suppress(Error):

@@ -1,4 +1,6 @@
-"""An interrupt during one of the receiver's statements must leave the ORM with a connection that works."""
+"""An interrupt during a block must leave the ORM with a connection that works."""
+
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import itertools
 import logging
@@ -36,7 +38,8 @@ def test_queries_return_their_own_rows_after_an_unread_response(orm, monkeypatch
         remaining = number
         try:
             with orm.job({"r": Grant(1 + number)}):
-                pass
+                orm.run("SELECT 42")
+                orm.add(1 + number)
         except interrupt:
             assert [orm.run(f"SELECT {each}") for each in range(3)] == [[(0,)], [(1,)], [(2,)]]
             orm.end("rollback")
@@ -57,7 +60,7 @@ def test_mysqlclient_connection_is_kept_after_an_interrupt(db, orm, monkeypatch)
         cursor.execute(*arguments)
         raise TimeLimit
 
-    with pytest.raises(TimeLimit), orm.job({"r": Grant(7)}):  # noqa: PT012  # raised when the block exits
+    with pytest.raises(TimeLimit), orm.job({"r": Grant(7)}):
         before = orm.run(db.connection_id)
         orm.add(2)
         monkeypatch.setattr(Cursor, "execute", interrupted)
@@ -74,3 +77,42 @@ def test_pymysql_connection_is_kept_after_a_rejection(db, orm):
     with pytest.raises(TransactionEnded), orm.job({"r": Grant(9)}):
         orm.run("ROLLBACK")  # the server then rejects the receiver's RELEASE SAVEPOINT
     assert orm.run(db.connection_id) == before
+
+
+@only(Core, on=MariaDB)
+def test_block_continues_after_calls_that_pymysql_rejected_before_sending(db, orm):
+    with orm.job({"r": Grant(7)}):
+        with pytest.raises(UnicodeEncodeError):
+            orm.run("SELECT '\ud800'")
+        connection = orm.session.connection
+        with pytest.raises(TypeError):
+            connection.autocommit()
+        with connection.cursor(pymysql.cursors.SSCursor) as unread:
+            unread.execute("SELECT 1")
+            with pytest.raises(UserWarning):  # the tests turn warnings into errors
+                connection.query("DO 0")
+        orm.add(2)
+    assert db.things == {1: 0, 2: 2}
+
+
+@only(Django)
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, TimeLimit])
+@pytest.mark.parametrize("moment", ["begin", "commit", "rollback"])
+def test_django_commits_later_writes_after_an_interrupted_change_of_autocommit(db, orm, monkeypatch, interrupt, moment):
+    orm.session.ensure_connection()
+    set_autocommit = orm.session._set_autocommit
+
+    def interrupted(autocommit):
+        if not autocommit:
+            set_autocommit(autocommit)
+        if autocommit or moment == "begin":
+            monkeypatch.undo()
+            raise interrupt
+
+    monkeypatch.setattr(orm.session, "_set_autocommit", interrupted)
+    with pytest.raises(interrupt), orm.job({"r": Grant(7)}):
+        orm.add(2)
+        if moment == "rollback":
+            raise ValueError
+    orm.add(3)
+    assert set(db.things) == ({1, 2, 3} if moment == "commit" else {1, 3})
