@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.tools.waiting import eventually
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster
 
 
@@ -10,6 +11,8 @@ def move(cluster: LocalRedisCluster, slot: int, source: LocalRedis, target: Loca
 
     Step 1 marks the slot as migrating, step 2 moves its keys, and step 3 assigns it to the target node.
     """
+    # Otherwise, late news of the previous migration can outrank this one, and Redis then deletes the slot's keys.
+    eventually(lambda: len(set(map(_epochs, cluster.nodes))) == 1, "the nodes agree on their configuration epochs")
     with source.client() as at_source, target.client() as at_target:
         ids = {node: node.client() for node in (source, target)}
         names = {node: client.execute_command("CLUSTER MYID").decode() for node, client in ids.items()}
@@ -25,3 +28,10 @@ def move(cluster: LocalRedisCluster, slot: int, source: LocalRedis, target: Loca
             for node in (target, source, *cluster.nodes):
                 with node.client() as at_node:
                     at_node.execute_command("CLUSTER", "SETSLOT", slot, "NODE", names[target])
+
+
+def _epochs(node: LocalRedis) -> frozenset[tuple[bytes, bytes]]:
+    """Return the id and configuration epoch of every node, as this node knows them."""
+    with node.client() as client:
+        rows = map(bytes.split, client.execute_command("CLUSTER", "NODES").splitlines())
+        return frozenset((row[0], row[6]) for row in rows)
