@@ -1,4 +1,4 @@
-"""Tracks the driver connections that are in a ``transaction()`` block, and disconnects them in forked children."""
+"""Tracks the driver connections that are in a ``transaction()`` block, and disconnects those that cannot be used."""
 
 from __future__ import annotations
 
@@ -69,19 +69,28 @@ def resources_fenced_by(connection: object) -> Sequence[str]:
     return () if block is None else block.resources
 
 
+def disconnect(connection: Any) -> None:
+    """Replace the connection's socket with an unconnected one. The server rolls back once no process has the socket.
+
+    The driver must not notice. Once psycopg regards a connection as closed, the ORM's ``close()`` no longer returns it
+    to a pool that has ``close_returns=True``, and the pool loses that slot.
+    """
+    source = getattr(connection, "_sock", connection)  # PyMySQL has no fileno()
+    # SQLite has no socket, and each driver raises a different error for a closed one.
+    with contextlib.suppress(Exception), socket.socket(socket.AF_UNIX) as dead:
+        # An asyncpg connection has no fileno(), so get the socket from its asyncio transport.
+        if hasattr(source, "_transport"):
+            source = source._transport.get_extra_info("socket")
+        os.dup2(dead.fileno(), source.fileno(), inheritable=False)
+
+
 def _disconnect_child() -> None:
     """Replace the inherited sockets with unconnected ones. Otherwise drivers, pools and ORMs would send ROLLBACK or
     a disconnect message on the parent's connection when the child exits.
     """
     for block in _open.values():
         block.inherited = True
-        source = getattr(block.connection, "_sock", block.connection)  # PyMySQL has no fileno()
-        # SQLite has no socket, and each driver raises a different error for a closed one.
-        with contextlib.suppress(Exception), socket.socket(socket.AF_UNIX) as dead:
-            # An asyncpg connection has no fileno(), so get the socket from its asyncio transport.
-            if hasattr(source, "_transport"):
-                source = source._transport.get_extra_info("socket")
-            os.dup2(dead.fileno(), source.fileno(), inheritable=False)
+        disconnect(block.connection)
     _open.clear()
 
 
