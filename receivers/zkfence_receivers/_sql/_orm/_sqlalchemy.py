@@ -217,7 +217,8 @@ class SessionBlock(ConnectionBlock):
 
     def _after_inner_commit(self, session: Any) -> None:
         if not session.in_nested_transaction():
-            self._commit_fence()
+            # A failed fence may have rolled back the outer transaction, so the outer commit must not succeed either.
+            self._before_other_commit(self._connection)
 
     def _after_end(self, session: Any, transaction: Any) -> None:
         if transaction is self._transaction:
@@ -236,7 +237,11 @@ class SessionBlock(ConnectionBlock):
             # in that state if an after_commit listener raises, so finish SQLAlchemy's remaining steps here.
             if self._transaction is None or session.get_transaction() is not self._transaction:
                 raise
-            self._committed = self._exiting
+            with contextlib.suppress(DBAPIError, InvalidRequestError):
+                if not (self._joined.commits or session.twophase):
+                    # The block is lost if the outer transaction has failed. Any statement then raises an error.
+                    self._connection.exec_driver_sql("SELECT 1")
+                self._committed = self._exiting
             self._transaction.close()
             if session.expire_on_commit:
                 session.expire_all()
