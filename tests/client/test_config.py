@@ -209,11 +209,30 @@ def test_acl_error_names_separators(monkeypatch, text):
 
 
 @pytest.mark.parametrize("entry", ["sasl:worker:cdrw", "x509:CN=Report worker,O=Example:cdrw"])
-@pytest.mark.parametrize("separator", [" ", "\t", ";", "; ", " ; ", " # old: ", "\n#", ",\n# was "])
+@pytest.mark.parametrize(
+    "separator", [" ", "\t", ";", "; ", " ; ", " # old: ", "\n#", ",\n# was ", "|", " | ", r"\n", r",\r\n", r"\t", ""]
+)
 def test_acl_entries_are_not_merged_into_one_identity(monkeypatch, entry, separator):
     monkeypatch.setenv("ZKFENCE_ACL", entry + separator + entry)
     with pytest.raises(ValueError, match="separated by commas or line breaks"):
         load({}, environment=True)
+
+
+@pytest.mark.parametrize("first", ["world:anyone:r", "auth::cdrwa", "auth:cdrwa"])
+@pytest.mark.parametrize("second", ["sasl:admin:a", "x509:CN=admin:a", "digest:admin:fEqNCco3Yq9h5ZUglD3CZJT4lBs=:a"])
+def test_concatenated_acl_entries_of_different_schemes_are_rejected(monkeypatch, first, second):
+    monkeypatch.setenv("ZKFENCE_ACL", first + second)
+    with pytest.raises(ValueError, match="separated by commas or line breaks"):
+        load({}, environment=True)
+
+
+@pytest.mark.parametrize("name", ["drip", "cardauth", "adsasl", "rawdigest", "cax509"])
+@pytest.mark.parametrize(
+    ("scheme", "template"), [("sasl", "{}"), ("digest", "{}:fEqNCco3Yq9h5ZUglD3CZJT4lBs="), ("x509", "CN=urn:prod:{}")]
+)
+def test_acl_identity_may_end_like_a_scheme(monkeypatch, scheme, template, name):
+    monkeypatch.setenv("ZKFENCE_ACL", f"{scheme}:{template.format(name)}:r")
+    assert list(load({}, environment=True).acl) == [make_acl(scheme, template.format(name), read=True)]
 
 
 @pytest.mark.parametrize("subject", ["CN=Worker #1; OU=Data", "CN=urn:card reader", "1.2.3=#160161,CN=worker"])
