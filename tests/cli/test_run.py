@@ -521,6 +521,22 @@ def test_suspended_waiter_does_not_run_command_or_block_queue(start, lock):
     eventually(run.is_stopped, "the job is stopped with its command")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("inherited", "status"), [(signal.default_int_handler, -signal.SIGINT), (signal.SIG_IGN, 0)])
+def test_sigint_just_before_exec_acts_as_on_the_command(start, lock, inherited, status):
+    with lock:
+        previous = signal.signal(signal.SIGINT, inherited)
+        try:
+            run = start(command=("true",))
+        finally:
+            signal.signal(signal.SIGINT, previous)
+        eventually(lambda: len(lock.contenders()) == 2, "the run is queued")
+        # The command's process already exists, and blocks signals until just before it calls exec.
+        [command] = children_of(run.supervisor())
+        os.kill(command, signal.SIGINT)
+    assert run.wait() == (status, "", "")
+
+
 def test_background_writer_may_finish_after_command_exits(start):
     run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo flushed) & exit 255"))
     assert run.wait() == (255, "flushed\n", "")
