@@ -7,7 +7,6 @@ for the block to end would therefore give up after its ``lock_timeout``, and add
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
 import contextlib
-import inspect
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +19,7 @@ from sqlalchemy import NullPool, create_engine
 from tests.tools.waiting import eventually
 from zkfence_receivers import PostgresReceiver, StoreFailed
 
+from ..postgres.tools.bench import needs_close_returns
 from .tools.databases import Grant, Pooled, Postgres
 from .tools.orms import Asyncio, Core, Django, SyncSession, in_tiers, name_of
 
@@ -27,10 +27,6 @@ WAIT = "SELECT pg_advisory_xact_lock(1)"
 WAITERS = "SELECT pid FROM pg_stat_activity WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"
 UNBLOCK = "SELECT pg_advisory_unlock(1)"
 COMMITTED = "its earlier statements are committed"
-
-needs_close_returns = pytest.mark.skipif(
-    "close_returns" not in inspect.signature(ConnectionPool).parameters, reason="needs psycopg_pool 3.3"
-)
 
 
 class TimeLimit(Exception):
