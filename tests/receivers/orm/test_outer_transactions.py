@@ -6,13 +6,13 @@ import contextlib
 
 import pytest
 from sqlalchemy import event
-from sqlalchemy.exc import DBAPIError, InvalidRequestError
+from sqlalchemy.exc import DBAPIError, IntegrityError, InvalidRequestError, SQLAlchemyError
 from sqlalchemy.orm import Session
 
-from zkfence_receivers import StoreFailed
+from zkfence_receivers import StoreFailed, TransactionEnded
 
 from .tools.databases import Postgres
-from .tools.orms import Core, only
+from .tools.orms import Core, Thing, only
 
 pytestmark = [only(Core, on=Postgres), pytest.mark.filterwarnings("ignore::zkfence_receivers.UnverifiedStore")]
 
@@ -61,3 +61,74 @@ def test_failed_hook_leaves_the_block_in_the_outer_transaction(db, orm, session)
         orm.add(2)
     orm.end("commit")
     assert db.things == {1: 0, 2: 2}
+
+
+def reports_commit(error):
+    return getattr(error, "committed", False) or "was committed" in str(getattr(error, "__notes__", ""))
+
+
+def flush_duplicate_in_second_session(orm):
+    with Session(orm.session) as second:
+        second.add(Thing(id=1, value=1))
+        second.flush()  # fails, and rolls back the outer transaction
+
+
+def test_hook_that_rolls_back_the_outer_transaction_reports_no_commit(db, orm, session):
+    handle = orm.claim()
+    event.listen(session, "after_commit", lambda _: flush_duplicate_in_second_session(orm))
+    with pytest.raises(IntegrityError) as raised, handle.transaction(session):
+        orm.add(2)
+    assert not reports_commit(raised.value)
+    with Session(orm.session) as later, handle.transaction(later):  # there is no outer transaction, so this commits
+        orm.add(3)
+    assert db.things == {1: 0, 3: 3}
+
+
+def roll_back_a_later_transaction(orm):
+    orm.end("commit")
+    orm.session.begin()
+    orm.end("rollback")
+    raise LookupError
+
+
+def commit_deferred_duplicate(orm):
+    orm.run("INSERT INTO rows VALUES (1), (1)")
+    orm.end("commit")
+
+
+def commit_deferred_duplicate_and_close(orm):
+    with orm.session:
+        commit_deferred_duplicate(orm)
+
+
+def run_failing_statement(orm):
+    orm.run("SELECT 1 / 0")
+
+
+@pytest.mark.parametrize(
+    ("hook", "survives"),
+    [
+        (roll_back_a_later_transaction, True),
+        (commit_deferred_duplicate, False),
+        (commit_deferred_duplicate_and_close, False),
+        (run_failing_statement, False),
+    ],
+)
+def test_failed_hook_reports_a_commit_only_if_the_block_survives(db, orm, session, hook, survives):
+    event.listen(session, "after_commit", lambda _: hook(orm))
+    with pytest.raises((LookupError, DBAPIError)) as raised, orm.claim().transaction(session):
+        orm.add(2)
+    with contextlib.suppress(SQLAlchemyError):
+        orm.end("commit")
+    assert reports_commit(raised.value) == (2 in db.things) == survives
+
+
+@pytest.mark.filterwarnings("ignore:transaction already deassociated")
+def test_rollback_is_reported_if_the_outer_transaction_ended_before_the_block(db, orm, session):
+    session.connection()
+    orm.end("commit")
+    with pytest.raises(TransactionEnded) as raised, orm.claim().transaction(session):
+        orm.add(2)
+        orm.end("rollback")
+    assert not raised.value.committed
+    assert db.things == {1: 0}
