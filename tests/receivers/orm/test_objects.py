@@ -19,7 +19,7 @@ from zkfence import LockLost
 from zkfence_receivers import ReceiverError, StaleToken
 
 from .tools.databases import Grant, Postgres
-from .tools.orms import SESSIONS, Asyncio, Django, SyncSession, Thing, only
+from .tools.orms import SESSIONS, Asyncio, Django, SyncSession, Thing, conflict, only
 
 
 @pytest.fixture
@@ -33,10 +33,6 @@ def preloaded(open_orm):
     orm.call(lambda _: thing.parts)
     orm.end("commit")
     return orm, thing
-
-
-def conflict():
-    return pytest.raises(ReceiverError, match="since it was loaded")
 
 
 @only(*SESSIONS)

@@ -3,13 +3,7 @@
 import pytest
 from sqlalchemy import select
 
-from zkfence_receivers import ReceiverError
-
-from .tools.orms import Django, SyncSession, Thing, only
-
-
-def conflict():
-    return pytest.raises(ReceiverError, match="since it was loaded")
+from .tools.orms import Django, SyncSession, Thing, conflict, only
 
 
 @only(SyncSession)

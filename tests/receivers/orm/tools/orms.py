@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
-from zkfence_receivers import aio
+from zkfence_receivers import ReceiverError, aio
 
 from .databases import Grant, MariaDB, Pooled, Postgres
 
@@ -246,6 +246,10 @@ SETUPS = [
     *((MariaDB, orm) for orm in (Core, SyncSession, Mysqlclient, Django)),
 ]
 SESSIONS = (SyncSession, Asyncio, Mysqlclient)
+
+
+def conflict():
+    return pytest.raises(ReceiverError, match="since it was loaded")
 
 
 def name_of(setup):
