@@ -149,6 +149,9 @@ class Comparison:
 
     def _fetch(self, mapper: Any, states: list[Any], query: Any) -> Iterator[tuple[tuple[Any, ...], tuple[Any, ...]]]:
         """Yield (identity, row) pairs. Query the connection directly, so that the session does not flush or filter."""
+        result = getattr(self._connection.connection.driver_connection, "_result", None)
+        if getattr(result, "unbuffered_active", False):  # PyMySQL would drop its remaining rows, and only warn
+            raise TypeError(f"{self._job.resource!r}: checking an object would end a streamed result. Fetch it first")
         key = _primary_key(mapper, mapper.class_)
         if len(key) == 1:
             wanted = key[0].in_([state.identity[0] for state in states])
