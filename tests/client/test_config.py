@@ -226,6 +226,15 @@ def test_concatenated_acl_entries_of_different_schemes_are_rejected(monkeypatch,
         load({}, environment=True)
 
 
+def test_acl_with_very_many_colons_is_rejected(monkeypatch, tmp_path):
+    """A search that restarts at every colon would run for hours, and so exceed the limit that every test has."""
+    (tmp_path / "acl").write_text(f"x509:CN={'a:' * 400_000}cdrw sasl:admin:cdrwa")
+    monkeypatch.delenv("ZKFENCE_ACL")
+    monkeypatch.setenv("ZKFENCE_ACL_FILE", str(tmp_path / "acl"))
+    with pytest.raises(ValueError, match="separated by commas or line breaks"):
+        load({}, environment=True)
+
+
 @pytest.mark.parametrize("name", ["drip", "cardauth", "adsasl", "rawdigest", "cax509"])
 @pytest.mark.parametrize(
     ("scheme", "template"), [("sasl", "{}"), ("digest", "{}:fEqNCco3Yq9h5ZUglD3CZJT4lBs="), ("x509", "CN=urn:prod:{}")]
