@@ -11,6 +11,10 @@ from .tools.databases import Grant, Postgres
 from .tools.orms import SESSIONS, SyncSession, Thing, only
 
 
+def fail(_):
+    raise LookupError
+
+
 @only(*SESSIONS)
 @pytest.mark.parametrize("depth", [1, 3])
 def test_error_rolls_back_the_session_through_its_open_savepoints(db, orm, depth):
@@ -65,3 +69,28 @@ def test_rollback_ends_if_a_listener_restarts_every_savepoint(db, orm):
         raise LookupError
     event.remove(orm.session, "after_transaction_end", restart)
     assert db.things == {1: 0}
+
+
+@only(*SESSIONS)
+@pytest.mark.parametrize("ending", ["with statement", "commit()", "left open"])
+def test_listener_that_raises_at_a_savepoint_rolls_back_the_block(db, orm, ending):
+    order, line = Thing(id=2, value=2), Thing(id=3, value=3)
+
+    def work(session):
+        session.add(order)
+        savepoint = session.begin_nested()
+        session.add(line)
+        if ending == "commit()":
+            savepoint.commit()
+        elif ending == "with statement":
+            with savepoint:
+                pass
+
+    orm.listen("after_commit", fail)  # SQLAlchemy also calls it when it releases a savepoint
+    with pytest.raises(LookupError) as raised, orm.job({"r": Grant(7)}):
+        orm.call(work)
+    assert not hasattr(raised.value, "__notes__"), "the error must not report a commit"
+    assert db.things == {1: 0}
+    with orm.job({"r": Grant(8)}):
+        orm.call(work)
+    assert db.things == {1: 0, 2: 2, 3: 3}
