@@ -146,3 +146,16 @@ def test_changed_django_loses_no_update(db, run, renamed, name, message):
     """
     run(program, renamed("django", name))
     assert db.things == {1: 222}
+
+
+@only(SyncSession, on=Postgres)
+def test_changed_flush_context_fails_only_blocks(db, run, renamed):
+    program = """
+        store = open_store()
+        session.add(Thing(id=2, value=2))
+        session.commit()
+        with pytest.raises(ReceiverError, match="this version of SQLAlchemy"), block(session):
+            pytest.fail("the block must not run")
+    """
+    run(program, renamed("sqlalchemy", "post_update_states"))
+    assert db.things == {1: 0, 2: 2}
