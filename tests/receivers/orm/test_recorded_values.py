@@ -4,7 +4,7 @@ import uuid
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import JSON, ForeignKey, event
+from sqlalchemy import JSON, ForeignKey, case, event
 from sqlalchemy.orm import DeclarativeBase, Mapped, UOWTransaction, mapped_column, relationship
 from sqlalchemy.orm.attributes import flag_modified, set_committed_value
 
@@ -39,6 +39,13 @@ class Ticket(Base):
 def default_settings(ticket, _):
     if ticket.settings is None:
         set_committed_value(ticket, "settings", {})
+
+
+class Item(Base):
+    __tablename__ = "item"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    size: Mapped[int] = mapped_column(default=1)
+    __mapper_args__ = {"polymorphic_on": case((size > 5, "large"), else_="small"), "polymorphic_identity": "small"}  # noqa: RUF012
 
 
 @pytest.fixture
@@ -112,3 +119,12 @@ def test_value_that_a_load_listener_substitutes_for_null_is_kept(db, orm):
     with orm.job({"r": Grant(9)}):
         pass
     assert db.sql("SELECT settings FROM ticket") == [({"theme": "dark"},)]
+
+
+@only(*SESSIONS)
+def test_inserted_object_whose_discriminator_is_an_expression_is_not_a_conflict(db, orm):
+    with orm.job({"r": Grant(7)}):
+        orm.session.add(item := Item(id=1))
+    with orm.job({"r": Grant(8)}):
+        item.size = 2
+    assert list(db.sql("SELECT size FROM item")) == [(2,)]
