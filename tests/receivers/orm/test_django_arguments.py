@@ -1,8 +1,10 @@
-"""What plain Django accepts must not disable later blocks: signals that other code sends, and unusual bulk writes."""
+"""What plain Django accepts must not disable blocks or their checks: unusual uses of signals, keys and bulk writes."""
 
 import types
+import uuid
 
 import pytest
+from django.db import models
 from django.db.models.signals import post_init, post_save, pre_save
 from django.utils.functional import SimpleLazyObject
 
@@ -18,6 +20,14 @@ class Book(DjangoThing):
 
 
 class Film(DjangoThing):
+    class Meta:
+        app_label = "orm"
+
+
+class Order(models.Model):
+    id = models.UUIDField(primary_key=True)
+    state = models.TextField(default="new")
+
     class Meta:
         app_label = "orm"
 
@@ -52,6 +62,66 @@ def test_signal_for_an_object_that_is_not_a_model_is_ignored(db, orm, signal):
         signal.send(object, instance=types.SimpleNamespace(), using=orm.alias, update_fields=None)
         orm.add(2)
     assert db.things == {1: 0, 2: 2}
+
+
+@pytest.fixture
+def order(orm):
+    """Return an instance that was created with its key as text, as from a JSON message."""
+    with orm.session.schema_editor() as editor:
+        editor.create_model(Order)
+    return Order.objects.using(orm.alias).create(id=str(uuid.uuid4()))
+
+
+@only(Django)
+def test_instance_is_checked_after_validation_has_converted_its_key(db, orm, order):
+    order.clean_fields()  # the part of full_clean() that converts values
+    assert isinstance(order.pk, uuid.UUID)
+    db.take_over("UPDATE orm_order SET state = 'paid'")
+    with conflict(), orm.job({"r": Grant(9)}):
+        order.save()
+    assert list(db.sql("SELECT state FROM orm_order")) == [("paid",)]
+
+
+@only(Django)
+def test_converted_key_is_not_a_conflict(db, orm, order):
+    with orm.job({"r": Grant(7)}):
+        order.state = "sent"
+        order.clean_fields()
+        order.save()
+    assert list(db.sql("SELECT state FROM orm_order")) == [("sent",)]
+
+
+@only(Django, on=Postgres)
+def test_copy_under_another_key_is_not_a_conflict(db, orm, order):
+    db.take_over("UPDATE orm_order SET state = 'paid'")
+    order.pk = str(uuid.uuid4())
+    with orm.job({"r": Grant(9)}):
+        order.save()
+    assert db.sql("SELECT state FROM orm_order ORDER BY state") == [("new",), ("paid",)]
+
+
+@only(Django, on=Postgres)
+def test_replacing_an_invalid_key_is_not_an_error(db, orm, order):
+    draft = Order(id="not a UUID")
+    draft._state.adding, draft.pk = False, order.pk
+    draft.state = "sent"
+    with orm.job({"r": Grant(7)}):
+        draft.save(using=orm.alias)
+    assert db.sql("SELECT state FROM orm_order") == [("sent",)]
+
+
+@only(Django, on=Postgres)
+def test_own_bulk_writes_are_not_conflicts(db, orm):
+    [thing] = orm.objects.bulk_create([DjangoThing(id=2, value=0)])
+    thing.value += 1
+    orm.objects.bulk_update([thing], ["value"])
+    with orm.job({"r": Grant(7)}):
+        thing.value += 1
+        orm.objects.bulk_update([thing], ["value"])
+    with orm.job({"r": Grant(8)}):
+        thing.value += 1
+        thing.save()
+    assert db.things == {1: 0, 2: 3}
 
 
 @only(Django)
