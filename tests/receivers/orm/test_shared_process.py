@@ -115,6 +115,37 @@ def test_lost_update_check_bypasses_query_cache_and_custom_query_set(run):
 
 
 @only(Django, on=Postgres)
+def test_saves_are_checked_after_other_code_has_reconnected_the_receivers(db, run):
+    program = """
+        import gc
+        from django.db.models.signals import post_save, pre_save
+
+        class Thing(Fields): pass
+
+        def reconnect(signal):
+            live = signal._live_receivers(Thing)
+            for each in live[0] if django.VERSION >= (5,) else live:
+                assert signal.disconnect(each)
+                signal.connect(each)  # by default, Django keeps only a weak reference
+
+        store = open_store()
+        reconnect(pre_save)
+        reconnect(post_save)
+        gc.collect()
+        thing = Thing.objects.get()
+        for _ in range(2):  # without the post_save receiver, the first save makes the second a conflict
+            with block(connection):
+                thing.value += 1
+                thing.save()
+        other_holder(222)
+        with pytest.raises(ReceiverError, match="since it was loaded"), block(connection):
+            thing.save()
+    """
+    run(program)
+    assert db.things == {1: 222}
+
+
+@only(Django, on=Postgres)
 @pytest.mark.parametrize("receiver_first", [False, True])
 def test_field_tracker_keeps_refreshes_and_deferred_fields_checked(db, run, receiver_first):
     run(f"""
