@@ -118,7 +118,8 @@ def test_session_that_has_read_creates_mark_only_while_floor_triggers_fire(db, o
 
 @on(Asyncpg, marks=())
 def test_block_that_continues_after_a_failed_statement_reports_the_rollback(db, orm):
-    with pytest.raises(StoreFailed, match="continued after a statement failed"), orm.job({"r": Grant(7)}):
+    message = r"continued after a statement failed.* begin_nested\(\).* atomic\(\)"
+    with pytest.raises(StoreFailed, match=message), orm.job({"r": Grant(7)}):
         orm.add(2)
         with pytest.raises(DBAPIError):
             orm.run("SELECT 1 / 0")
