@@ -189,6 +189,19 @@ def test_grace_period_expiry_releases_lock_and_interrupts_work(start: Callable[.
     assert "grace period of 0.3 s" in worker.expect_exit(TERMINATED)
 
 
+@pytest.mark.slow
+def test_shutdown_after_zookeeper_has_stopped_does_not_promise_a_release(zkfence_namespace: str) -> None:
+    with LocalEnsemble(durable=False) as ensemble:
+        worker = Worker([sys.executable, str(WORKER), "stuck_thread", ensemble.hosts, zkfence_namespace, "60"])
+        try:
+            worker.expect_line("holding")
+            ensemble.stop()
+            worker.signal()
+            assert "releases their locks unless ZooKeeper is unreachable" in worker.expect_exit(TERMINATED)
+        finally:
+            worker.kill()
+
+
 def test_grace_period_expiry_releases_lock_and_cancels_task(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("overrunning_task")
     worker.expect_line("holding")
