@@ -264,7 +264,9 @@ def test_check_warns_if_node_acl_is_wider_than_namespace_acl(zkfence_ensemble, z
     assert report.findings["access"]["status"] == "warning"
     assert f"{namespace}/{node} ({extra.id.scheme}:" in report.describe("access")
     assert f"setAcl -R {namespace} ACL` in zkCli.sh, where ACL is digest:worker:HASH:cdrwa" in report.describe("access")
-    assert "credentials first" in report.describe("access").partition("setAcl")[0]
+    precautions = report.describe("access").partition("setAcl")[0]
+    assert "credentials first" in precautions
+    assert "comma or space" in precautions, "zkCli.sh drops such an x509 entry, which locks the workers out"
     assert WORKERS.id.id not in report.text
 
 
