@@ -39,9 +39,10 @@ RELEASES: Final = {  # oldest first
     "0.6.4": "898bf8b9",
     "0.6.5": "f2f90df8",
     "0.6.6": "20dab98a",
+    "0.6.7": "401ad255",
 }
 # These changed no stored format, Lua code, SQL routine or protocol, so their workers behave like their predecessor's.
-_SAME_PROTOCOLS: Final = {f"0.5.{patch}" for patch in range(2, 12)} | {f"0.6.{patch}" for patch in range(7)}
+_SAME_PROTOCOLS: Final = {f"0.5.{patch}" for patch in range(2, 12)} | {f"0.6.{patch}" for patch in range(8)}
 
 
 def since(release: str) -> list[str]:
