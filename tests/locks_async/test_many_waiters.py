@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 
+from tests.locks.conftest import break_connection, watched_by
+from tests.tools.tiers import slow
 from zkfence import LockTimeout
 from zkfence._core._operations import Children, Listing, Multi, Operation
 from zkfence._session._driver_async import Driver
@@ -195,6 +197,42 @@ async def test_new_waiters_share_get_children_requests(
         await eventually(lambda: listings() <= before, "waiters retain no listing")
         counter = Children(grant.path.rpartition("/")[0], shared=True)
     assert requests.count(counter) < 50
+
+
+async def until_watched(client, waiters):
+    """Wait until each of the ``waiters`` watches its own node, which it does last before it sleeps."""
+    await eventually(lambda: len(watched_by(client)) > waiters, "the waiters have set their watches")
+
+
+async def reconnect(client):
+    session = Session.of(client)
+    connection = session.connection
+    break_connection(client)
+    await eventually(lambda: session.connection != connection and client.connected, "the client has reconnected")
+
+
+@pytest.mark.parametrize("client_fixture", ["zk", *slow("zkfence_zk")])
+async def test_disconnect_does_not_wake_all_waiters_for_every_watch(
+    request, client_fixture, other, zkfence_namespace, monkeypatch
+):
+    """kazoo reports a disconnect once for every watch. With thousands of waiters, the client could not reconnect."""
+    client, waiters, wakeups, changed = request.getfixturevalue(client_fixture), 20, [], Driver.changed
+
+    def count(driver, path, departure=None):
+        wakeups.append(path)
+        changed(driver, path, departure)
+
+    monkeypatch.setattr(Driver, "changed", count)
+    async with asyncio.TaskGroup() as group, other, FencedLock(client, "held", namespace=zkfence_namespace) as held:
+        for _ in range(waiters):
+            group.create_task(use(FencedLock(client, "a", namespace=zkfence_namespace)))
+        await until_watched(client, waiters)
+        for _ in range(2):
+            wakeups.clear()
+            await reconnect(client)
+            await until_watched(client, waiters)
+            assert waiters <= wakeups.count("") <= 5 * waiters
+        held.check()
 
 
 @pytest.mark.slow
