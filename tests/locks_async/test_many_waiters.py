@@ -19,6 +19,7 @@ from tests.locks.conftest import break_connection, watched_by
 from tests.tools.tiers import slow
 from zkfence import LockTimeout
 from zkfence._core._operations import Children, Listing, Multi, Operation
+from zkfence._core._ordering import ContenderOrder
 from zkfence._session._driver_async import Driver
 from zkfence._session._held_locks import HeldLocks
 from zkfence._session._kazoo import BatchResponse, KazooAdapter
@@ -233,6 +234,23 @@ async def test_disconnect_does_not_wake_all_waiters_for_every_watch(
             await until_watched(client, waiters)
             assert waiters <= wakeups.count("") <= 5 * waiters
         held.check()
+
+
+@pytest.mark.slow
+async def test_waiting_readers_do_not_sort_an_unchanged_queue_repeatedly(
+    zk, other, zkfence_namespace, requests, monkeypatch
+):
+    waiters, sorts, sort = 3 * LIMIT, [], ContenderOrder.__init__
+    async with asyncio.TaskGroup() as group, other:
+        for _ in range(waiters):
+            group.create_task(use(FencedReadLock(zk, "a", namespace=zkfence_namespace)))
+        await until_watched(zk, waiters)
+        monkeypatch.setattr(ContenderOrder, "__init__", lambda *arguments: sorts.append(sort(*arguments)))
+        requests.clear()
+        await reconnect(zk)
+        await until_watched(zk, waiters)
+        assert sum(isinstance(each, Children) for each in requests) >= 3
+        assert len(sorts) <= 1
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from collections.abc import Generator, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from ._cache import Cache
-from ._ordering import ContenderOrder
+from ._ordering import ContenderOrder, order_of
 from ._seal import Seal as Seal
 
 
@@ -56,7 +56,7 @@ class Listing:
     def order(self) -> ContenderOrder:
         """The contenders among the children, sorted on first access."""
         if self._order is None:
-            self._order = ContenderOrder(self.names)
+            self._order = order_of(tuple(self.names))
         return self._order
 
 

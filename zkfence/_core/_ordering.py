@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence, Set
+from functools import lru_cache
 from operator import attrgetter
 
 from ._layout import NodeName, contenders_in
@@ -31,3 +32,9 @@ class ContenderOrder:
             candidates = self._filtered[ignored]
         end = bisect_left(candidates, number, key=_number)
         return candidates[max(0, end - limit) : end]
+
+
+@lru_cache(maxsize=4)
+def order_of(names: tuple[str, ...]) -> ContenderOrder:
+    """Index a listing. After a reconnect, thousands of waiters list the same queue, but only dozens share a request."""
+    return ContenderOrder(names)
