@@ -113,6 +113,21 @@ def run(handle: RedisHandle, *commands: str, **options: int) -> list[Any]:
     return pipe.results
 
 
+def test_counts_and_indexes_near_the_largest_integer_are_rolled_back(client, handle):
+    """Lua's doubles round the integers from 2**63 - 512 upwards to 2**63, which is out of range."""
+    client.eval(FILL, 0, 200, FUTURE)
+    before = client.eval(CONTENT, 0)
+    commands = (
+        "LPOP l {0}; RPOP l {0}; LMPOP 1 l LEFT COUNT {0}; ZPOPMIN z {0}; ZPOPMAX z {0}; ZMPOP 1 z MIN COUNT {0}; "
+        "LTRIM l {0} -1; LTRIM l 1 {0}; LTRIM l 0 -{0}; LREM l {0} 7; LREM l -{0} 7"
+    )
+    for number in (2**63 - 513, 2**63 - 512, 2**63 - 1):
+        for command in commands.format(number).split("; "):
+            with pytest.raises(StoreFailed, match="nothing was changed: command 2 of 2, INCR, ERR"):
+                run(handle, command, FAILS, undo_limit=0)
+            assert client.eval(CONTENT, 0) == before, command
+
+
 @pytest.mark.slow
 def test_changes_are_rolled_back_without_copying_large_keys(client: redis.Redis, handle: RedisHandle) -> None:
     client.eval(FILL, 0, 600, FUTURE)

@@ -10,9 +10,19 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.cli.tools.receiver_command import run
 from tests.tools.tiers import slow
 from tests.tools.waiting import TIMEOUT, eventually, time_limit
-from zkfence_receivers import Mode, OutcomeUnknown, ReceiverError, RedisReceiver, StoreFailed, Token, UnsafeStore
+from zkfence_receivers import (
+    Mode,
+    OutcomeUnknown,
+    ReceiverError,
+    RedisReceiver,
+    StoreFailed,
+    Token,
+    UnsafeStore,
+    UnverifiedStore,
+)
 from zkfence_receivers._redis._library import LIBRARY, REVISION
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis
@@ -64,9 +74,7 @@ def test_library_is_loaded_once(server: LocalRedis, client: redis.Redis, protoco
 
 
 def test_library_is_upgraded_but_never_downgraded(client: redis.Redis) -> None:
-    revision = b"-- revision %d\n"
-    older = LIBRARY.replace(revision % REVISION, revision % (REVISION - 1))
-    newer = LIBRARY.replace(revision % REVISION, revision % (REVISION + 1))
+    older, newer = labelled(REVISION - 1), labelled(REVISION + 1)
     client.function_load(older)
     assert round_trips(RedisReceiver(client))
     assert code(client) == LIBRARY
@@ -83,6 +91,53 @@ def test_older_library_is_used_if_upgrade_is_denied(server: LocalRedis, client: 
         assert round_trips(RedisReceiver(worker))
     assert code(client) == earlier.encode()
     assert calls(client, "eval") == 0
+
+
+def labelled(revision):
+    return LIBRARY.replace(b"-- revision %d\n" % REVISION, b"-- revision %d\n" % revision)
+
+
+def check_as_worker(server):
+    result = run("check", server.url.replace("//", "//{username}:{password}@".format(**WORKER)))
+    assert result.status == 0, result
+    return result.stdout + result.stderr
+
+
+def test_revision_10_is_replaced_if_permitted(client):
+    """Its rollback of a pop with the largest count restores nothing."""
+    client.function_load(labelled(10).replace(b"math.min(word, MAX_INTEGER)", b"word"))
+    assert round_trips(RedisReceiver(client))
+    assert code(client) == LIBRARY
+
+
+def test_revision_10_is_used_without_a_warning_if_upgrade_is_denied(server, client):
+    client.function_load(labelled(10))
+    make_worker(client)
+    with server.client(**WORKER) as worker:
+        assert round_trips(RedisReceiver(worker))  # a warning would raise
+    assert calls(client, "eval") == calls(client, "evalsha") == 0
+    assert "outdated" not in check_as_worker(server)
+
+
+@pytest.mark.filterwarnings("ignore:the function library")
+def test_revision_9_is_reported_as_outdated_if_upgrade_is_denied(server, client):
+    client.function_load(labelled(9))
+    make_worker(client)
+    with server.client(**WORKER) as worker, pytest.warns(UnverifiedStore, match="outdated"):
+        assert round_trips(RedisReceiver(worker))
+    assert "outdated" in check_as_worker(server)
+
+
+def test_revision_10_is_used_if_maxmemory_prevents_the_upgrade(client):
+    RedisReceiver(client).claim("r", stamp(7)).write(b"data")
+    client.function_load(labelled(10), replace=True)
+    client.config_set("maxmemory", 1)
+    try:
+        handle = RedisReceiver(client).claim("r", stamp(8))
+        assert handle.read() == b"data"
+        assert handle.delete()
+    finally:
+        client.config_set("maxmemory", 0)
 
 
 def test_library_of_another_protocol_version_is_kept(client: redis.Redis) -> None:
