@@ -149,7 +149,8 @@ def test_changed_django_loses_no_update(db, run, renamed, name, message):
 
 
 @only(SyncSession, on=Postgres)
-def test_changed_flush_context_fails_only_blocks(db, run, renamed):
+@pytest.mark.parametrize("name", ["post_update_states", "finalize_flush_changes"])
+def test_changed_flush_context_fails_only_blocks(db, run, renamed, name):
     program = """
         store = open_store()
         session.add(Thing(id=2, value=2))
@@ -157,5 +158,5 @@ def test_changed_flush_context_fails_only_blocks(db, run, renamed):
         with pytest.raises(ReceiverError, match="this version of SQLAlchemy"), block(session):
             pytest.fail("the block must not run")
     """
-    run(program, renamed("sqlalchemy", "post_update_states"))
+    run(program, renamed("sqlalchemy", name))
     assert db.things == {1: 0, 2: 2}
