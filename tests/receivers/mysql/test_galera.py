@@ -11,6 +11,7 @@ from tests.tools.waiting import eventually
 from zkfence_receivers import Mode, MySQLReceiver, OutcomeUnknown, StaleToken, StoreFailed
 from zkfence_receivers.conformance import Grant
 
+from .test_crash_risks import check_as_worker
 from .tools.bench import Bench, add
 
 pytestmark = [needs_galera, pytest.mark.slow]
@@ -39,6 +40,11 @@ def test_stale_workers_do_not_abort_holder_on_other_node(nodes):
             bench.open().claim("r", Grant(6, mode=Mode.READ))
         bench.sql("SET wsrep_sync_wait = 1")
         assert bench.numbers == [2]
+
+
+def test_check_finds_no_crash_risk(nodes):
+    with contextlib.closing(Bench(nodes[0])) as bench:
+        assert check_as_worker(bench) == []
 
 
 @contextlib.contextmanager
