@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 import redis
 
+from tests.receivers.redis.tools.documented import WORKER, make_worker
 from zkfence.cli._stores._store import masked
 from zkfence_receivers import RedisReceiver, StaleToken, Stamp, Token
 from zkfence_receivers._redis import _admin
@@ -117,6 +118,15 @@ def test_printed_library_works_with_crlf_line_endings(client, url):
     with pytest.raises(StaleToken):
         handle.write(b"stale")
     assert "there already" in run("redis", "deploy", url).stdout
+
+
+@pytest.mark.usefixtures("without_library")
+def test_deploy_as_a_worker_advises_an_administrator(server, client):
+    make_worker(client)
+    result = run("redis", "deploy", server.url.replace("//", "//{username}:{password}@".format(**WORKER)))
+    assert result.status == 1
+    assert "deploy as an administrator" in " ".join(result.stderr.split())
+    assert "prefix" not in result.stderr
 
 
 def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> None:

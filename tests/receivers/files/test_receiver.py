@@ -425,7 +425,7 @@ def test_missing_sidecar_file_requires_adoption_with_newer_token(tmp_path: Path)
             report.read,
             lambda: store.claim("report", stamp(9)),
         ):
-            with pytest.raises(MarkCorrupt, match=r"0\.7.*adopt"):
+            with pytest.raises(MarkCorrupt, match=r"0\.7.*call adopt\(\) with any newer token$"):
                 refused()
         with pytest.raises(StaleToken):
             store.adopt("report", stamp(6))

@@ -226,7 +226,7 @@ def test_idle_disconnect_error_mentions_idle_timeout(bench: Bench) -> None:
 
 
 def test_locked_mark_row_raises_store_busy(bench: Bench) -> None:
-    with bench.open().claim("r", Grant(7)).transaction(), pytest.raises(StoreBusy, match="lock_timeout"):
+    with bench.open().claim("r", Grant(7)).transaction(), pytest.raises(StoreBusy, match=r"lock_timeout.*backup"):
         bench.open(lock_timeout=2, idle_timeout=1).claim("r", Grant(8))
 
 

@@ -247,6 +247,19 @@ def test_unawaited_coroutine_counts_as_failure(env: OutboxEnv) -> None:
     assert "asyncio.run()" in str(failed.error)
 
 
+def test_future_of_another_library_is_not_reported_as_unsent(env):
+    """Such a future, as kafka-python's, stands for a call that may already be in flight."""
+
+    class Pending:
+        def __await__(self):
+            yield
+
+    env.add(b"mail")
+    env.relay(lambda entry: Pending())
+    [failed] = env.outbox.failed()
+    assert "the outcome is unknown" in str(failed.error)
+
+
 def test_send_callback_returning_generator_counts_as_failure(env):
     def send(entry):
         yield
