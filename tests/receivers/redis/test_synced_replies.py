@@ -1,7 +1,8 @@
 """A change is on disk when the receiver acknowledges it, even if the server replies before its fsync.
 
-Redis 8 does that with I/O threads. The receiver then relies on an undocumented order in Redis's event loop: a request
-that is sent after a reply is answered only after the fsync. These tests fail if a new server changes that order.
+With I/O threads, Redis 8 does that for most changes on a slow disk, and Valkey 9.1 for a few in a thousand. The
+receiver then relies on an undocumented order in the server's event loop: a request that is sent after a reply is
+answered only after the fsync. These tests fail if a new server changes that order.
 """
 
 import asyncio
@@ -34,6 +35,7 @@ pytestmark = pytest.mark.slow
 
 THREADS = {"io-threads": 3}
 WORKERS, JOBS = 8, 15
+ROUNDS_ON_VALKEY = 8  # its early replies are rare
 COUNT = "return redis.call('INCR', KEYS[1])"
 
 
@@ -106,11 +108,13 @@ def run_jobs(server, disk, **options):
 @pytest.mark.parametrize("kind", ["redis 8", "valkey"])
 @pytest.mark.parametrize("config", [{}, THREADS], ids=["one thread", "io-threads"])
 def test_acknowledged_changes_are_synced(disk, kind, config):
-    if kind == "valkey" and config:  # by default, Valkey uses its threads only under a high load
-        config = config | {"io-threads-always-active": "yes"}
+    rounds = 1
+    if kind == "valkey" and config:  # by default, Valkey uses its threads only under load
+        config, rounds = config | {"io-threads-always-active": "yes"}, ROUNDS_ON_VALKEY
     with disk.serving(kind, config) as server, server.client() as admin:
-        run_jobs(server, disk)
-        assert admin.info()["io_threads_active"] == bool(config)
+        for _ in range(rounds):
+            run_jobs(server, disk)
+        assert bool(admin.info()["io_threaded_writes_processed"]) == bool(config)
         assert disk.unsynced() == []
 
 
@@ -148,7 +152,8 @@ def test_redis_8_with_io_threads_replies_before_its_sync(disk):
         ("redis 8", THREADS, {}, 1),
         ("redis 8", THREADS, {"durability": "asserted"}, 0),
         ("redis", {}, {}, 0),
-        ("valkey", THREADS | {"io-threads-always-active": "yes"}, {}, 0),
+        ("valkey", THREADS, {}, 1),  # its threads are still idle when the receiver connects
+        ("valkey", {}, {}, 0),
     ],
 )
 def test_only_changes_on_an_affected_server_cost_a_second_request(kind, config, options, hellos):
