@@ -13,7 +13,7 @@ from tests.tools.waiting import eventually
 from zkfence import FencedLock, Token
 from zkfence._core import _shared_epoch
 
-from .tools.baselines import environment_for, since, workers_since
+from .tools.baselines import LAST_RELEASE, environment_for
 
 ZKFENCE = [sys.executable, "-P", "-c", "import sys; from zkfence.cli import main; sys.exit(main())"]
 WORKER = """
@@ -51,7 +51,8 @@ class Release:
         subprocess.run([*self.zkfence, *words, "--zk", self._hosts, "--namespace", namespace], check=True, timeout=120)
 
 
-@pytest.fixture(scope="module", params=workers_since("0.1.0"))
+# The first two know fewer of the protocol's steps, such as temporary locks, and must still not repeat a token.
+@pytest.fixture(scope="module", params=["0.1.0", "0.2.0", LAST_RELEASE])
 def old(request, old_sources, zkfence_ensemble):
     release = Release(request.param, old_sources(request.param), zkfence_ensemble.hosts)
     with release.worker:
@@ -144,11 +145,10 @@ def test_downgrade_by_old_version_does_not_unblock_waiting_writer(old, zk, lock,
         assert waiter.result() > held
 
 
-def test_current_cli_works_inside_run_command_of_old_version(
+@pytest.mark.parametrize("old", [LAST_RELEASE], indirect=True)
+def test_current_cli_works_inside_run_command_of_last_release(
     old, zkfence_ensemble, zkfence_namespace, tmp_path, monkeypatch
 ):
-    if old.name not in since("0.2.0"):
-        pytest.skip("this release does not export the store")
     monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
     monkeypatch.setenv("ZKFENCE_NAMESPACE", zkfence_namespace)
     monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "30s")

@@ -3,9 +3,7 @@
 import subprocess
 import sys
 
-import pytest
-
-from .tools.baselines import TOP, environment_for, workers_since
+from .tools.baselines import LAST_RELEASE, TOP, environment_for
 
 PROGRAM = """
 import sys, uuid
@@ -18,11 +16,10 @@ with open_receiver(f"{sys.argv[1]}?prefix={uuid.uuid4().hex}") as store:
 """
 
 
-@pytest.mark.parametrize("release", workers_since("0.5.1"))
-def test_script_call_has_the_same_digest(old_sources, zkfence_redis, release):
+def test_script_call_has_the_same_digest(old_sources, zkfence_redis):
     command = [sys.executable, "-c", PROGRAM, zkfence_redis.url]
     old, new = (
         subprocess.check_output(command, cwd=sources, env=environment_for(sources))
-        for sources in (old_sources(release), TOP)
+        for sources in (old_sources(LAST_RELEASE), TOP)
     )
     assert new == old

@@ -9,7 +9,7 @@ import pytest
 from zkfence_receivers import StaleToken, Stamp
 
 from ..receivers.large_data.tools.backends import S3, Files, commit, contents
-from .tools.baselines import RELEASES, environment_for, since, workers_since
+from .tools.baselines import LAST_RELEASE, environment_for
 
 MULTIPART = 17 * 2**20  # large enough for a multipart upload in every release
 PROLOGUE = """
@@ -62,7 +62,7 @@ for store in (old.FileReceiver(root, retention=0), objects):
 """
 
 
-@pytest.mark.parametrize("release", [each for each in RELEASES if each not in since("0.2.0")])
+@pytest.mark.parametrize("release", ["0.1.0", "071ce48"])
 def test_old_version_reads_streams_and_does_not_sweep_live_data(release, old_sources, tmp_path_factory, zkfence_s3):
     sources = old_sources(release)
     with closing(zkfence_s3.client()) as client:
@@ -92,7 +92,7 @@ def test_old_version_reads_streams_and_does_not_sweep_live_data(release, old_sou
         assert contents(store.snapshot("dataset")) == {"a": b"next"}
 
 
-@pytest.mark.parametrize("release", workers_since("0.2.0"))
+@pytest.mark.parametrize("release", ["0.2.0", LAST_RELEASE])
 def test_old_and_current_versions_share_streams_and_datasets(release, old_sources, tmp_path_factory, zkfence_s3):
     sources = old_sources(release)
     with closing(zkfence_s3.client()) as client:

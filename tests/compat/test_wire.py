@@ -33,8 +33,6 @@ def test_gateway_responses_to_old_client_are_unchanged(recorded: dict[str, Any])
     with wire.serving(gateway(MemoryReceiver(), key=wire.KEY)) as url:
         for exchange in recorded["exchanges"] + recorded["by_hand"]:
             response = wire.send_request(url, exchange["request"])
-            if "fencing-max-bytes" not in exchange["answer"]["headers"]:  # added in 0.2.0; older clients ignore it
-                response["headers"].pop("fencing-max-bytes", None)
             assert without_detail(response) == without_detail(exchange["answer"])
 
 

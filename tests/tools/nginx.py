@@ -11,7 +11,7 @@ from typing import ClassVar, Final
 
 from zkfence_receivers.testing._server import LOOPBACK, LocalServer, find_binary
 
-from .pages import ROOT, blocks, page_path
+from .pages import blocks, page_path
 
 KEY: Final = "the-key"
 DEFAULTS: Final = """
@@ -44,21 +44,20 @@ class _HttpServer(LocalServer):
 
 
 class LocalGateway(_HttpServer):
-    """`zkfence receiver serve` with the key `KEY`. Set ``sources`` to an earlier release's to run that release."""
+    """`zkfence receiver serve` with the key `KEY`."""
 
     _kind: ClassVar[str] = "gateway"
 
-    def __init__(self, store: str | Path, sources: Path = ROOT) -> None:
+    def __init__(self, store: str | Path) -> None:
         super().__init__()
-        self._store, self._sources = str(store), sources
+        self._store = str(store)
 
     def _find(self) -> str:
         return sys.executable
 
     def _prepare(self, binary: str) -> list[str]:
-        variables = [f"ZKFENCE_GATEWAY_KEY={KEY}", f"PYTHONPATH={self._sources}:{self._sources / 'receivers'}"]
         command = [binary, "-c", "from zkfence.cli import main; main()", "receiver", "serve", self._store]
-        return ["env", *variables, *command, "--listen", f"{LOOPBACK}:{self._ports[0]}"]
+        return ["env", f"ZKFENCE_GATEWAY_KEY={KEY}", *command, "--listen", f"{LOOPBACK}:{self._ports[0]}"]
 
 
 class LocalNginx(_HttpServer):

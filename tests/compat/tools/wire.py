@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 
 import redis
 import uvicorn
-from starlette.responses import JSONResponse
 
 from zkfence_receivers import HttpReceiver, RedisReceiver, StaleToken, Stamp, Token
 
@@ -127,13 +126,9 @@ def recording(gateway: Any, exchanges: list[dict[str, Any]]) -> Any:
 def replaying(exchanges: list[dict[str, Any]], unexpected: list[Any]) -> Any:
     """Return an ASGI application that replays recorded responses and collects mismatched requests in ``unexpected``."""
     expected = iter(exchanges)
-    lacks_post = any(each["request"]["method"] == "PUT" for each in exchanges)  # as gateways up to 0.4.0 do
 
     async def application(scope: Any, receive: Any, send: Any) -> None:
         request = _request(scope, await _body_of(receive))
-        if request["method"] == "POST" and scope["path"].startswith("/data") and lacks_post:
-            await JSONResponse({"title": "Rejected", "status": 405, "detail": ""}, 405)(scope, receive, send)
-            return
         exchange = next(expected)
         if request != exchange["request"]:
             unexpected.append((request, exchange["request"]))

@@ -1,4 +1,4 @@
-"""Record a baseline: the interface of a release and samples of everything that it stores.
+"""Record samples of everything that a release stores, and keep those that differ from the earlier releases'.
 
 Add the release and its commit to `baselines.RELEASES`, then run this on the packages of that commit::
 
@@ -6,9 +6,7 @@ Add the release and its commit to `baselines.RELEASES`, then run this on the pac
     git archive COMMIT zkfence receivers pyproject.toml | tar -x -C "$old"
     PYTHONSAFEPATH=1 PYTHONPATH="$old:$old/receivers:." python -m tests.compat.tools.write_release VERSION
 
-Only what differs from the earlier baselines is stored. To record a new format, first add a sample of it to a writer.
-Add programs for the features that are new in the release to ``VERSION/programs``, and run them in `test_programs`.
-If the release changed no format or protocol, also add it to `baselines._SAME_PROTOCOLS`.
+To record a new format, first add a sample of it to a writer. A release that stores nothing new leaves no files.
 """
 
 from __future__ import annotations
@@ -24,7 +22,6 @@ import zkfence
 from .baselines import COMPAT, RELEASES
 from .etcd import write_etcd
 from .unchanged import remove_unchanged
-from .write_interface import write_interface
 from .write_staged import write_staged
 from .write_stores import write_stores
 from .write_wire import write_history, write_wire
@@ -36,10 +33,11 @@ def main(version: str) -> None:
         sys.exit(f"add {version} and its commit to RELEASES in tests/compat/tools/baselines.py")
     release = COMPAT / version
     release.mkdir(exist_ok=True)
-    for write in (write_interface, write_stores, write_staged, write_locks, write_etcd, write_wire, write_history):
+    for write in (write_stores, write_staged, write_locks, write_etcd, write_wire, write_history):
         write(release)
     remove_unchanged(release)
-    print(f"{release}: written by the packages in {Path(zkfence.__file__).parents[1]}")
+    kept = sorted(path.name for path in release.iterdir())
+    print(f"the packages in {Path(zkfence.__file__).parents[1]} wrote these new samples: {kept}")
 
 
 if __name__ == "__main__":

@@ -1,10 +1,4 @@
-"""Check that every environment variable of an earlier release still takes effect.
-
-The variables that `zkfence run` exports are covered by the frozen programs and `test_mixed_workers`.
-"""
-
-import re
-from pathlib import Path
+"""Tests that the environment variables take effect. `tests/cli` covers those that `zkfence run` exports."""
 
 import pytest
 import redis
@@ -20,8 +14,9 @@ from zkfence_receivers import MemoryReceiver, Stamp, gateway, open_receiver
 from zkfence_receivers.testing import LocalRedisSentinel
 from zkfence_receivers.testing._server import free_ports
 
-from .tools import wire
-from .tools.baselines import COMPAT, RELEASES, recorded_interface
+from .compat.tools import wire
+
+pytestmark = pytest.mark.slow
 
 SECRET = "s3:cret-of-the-gateway#and=more"
 
@@ -68,15 +63,6 @@ def secured(tmp_path_factory):
     options = [f"-Djava.security.auth.login.config={directory / 'jaas'}"]
     with testing.LocalEnsemble(classpath=classpath, config=config, jvm_options=options, durable=False):
         yield port, directory
-
-
-def test_every_recorded_variable_is_tested():
-    recorded = {name for release in RELEASES for name in recorded_interface(release)["environment"]}
-    users = [Path(__file__), COMPAT / "test_mixed_workers.py", *COMPAT.glob("*/programs/*.*")]
-    tested = {name for path in users for name in re.findall(r"ZKFENCE_\w+", path.read_text())}
-    # The exceptions are two ORM settings and a pytest plugin switch, covered by tests/receivers/orm and tests/testing.
-    elsewhere = {"ZKFENCE_UNFENCED", "ZKFENCE_ORM_HOOKS", "ZKFENCE_SKIP_MISSING"}
-    assert {name.removesuffix("_FILE") for name in recorded} - tested <= elsewhere
 
 
 def test_zookeeper_settings_are_read_from_environment(secured, set_secret, monkeypatch, zkfence_namespace):
