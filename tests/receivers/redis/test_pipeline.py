@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import msgpack
 import pytest
 import redis
 from redis.cluster import RedisCluster
@@ -26,7 +27,6 @@ from zkfence_receivers import (
 )
 from zkfence_receivers._redis._library import RULE, SCRIPTS
 from zkfence_receivers._redis._pipelines._commands import COMMANDS
-from zkfence_receivers._redis._pipelines._msgpack import pack_integer, pack_list, pack_text, unpack
 from zkfence_receivers._redis._pipelines._pipeline import Pipeline
 from zkfence_receivers._redis._pipelines._recorder import MAX_ARGUMENTS
 from zkfence_receivers._redis._receiver import RedisHandle
@@ -660,21 +660,20 @@ def test_rollback_works_without_undo_plan_or_acl_check_cmd(
     assert source != SCRIPTS["change"].source
     before = contents(client)
 
-    def call(op: int, *commands: list[bytes], script: bytes = source, plan: tuple[bytes, ...] = ()) -> Any:
-        packed = pack_list([pack_list([*map(pack_text, each)]) for each in commands])
-        payload = pack_list([pack_integer(10_000), packed, *plan])
+    def call(op: int, *commands: list[bytes], script: bytes = source, plan: tuple[Any, ...] = ()) -> Any:
+        payload = msgpack.packb([10_000, commands, *plan], use_bin_type=False)
         keys = [f"{prefix}:{{r}}:mark", f"{prefix}:{{r}}:data", "s", "h", "l", "new"]
         return client.eval(script, len(keys), *keys, "write+", "7 3 6 n/l guid-a", f"{op} {'ab' * 32}", payload)
 
     good = [[b"SET", b"s", b"x"], [b"HSET", b"h", b"f", b"2"], [b"DEL", b"l"], [b"SET", b"new", b"1"]]
-    empty_plan = (pack_list([]), pack_list([]), pack_integer(1))
+    empty_plan = ([], [], 1)
     for script, plan in ((source, ()), (source, empty_plan), (SCRIPTS["change"].source, ())):
         response = call(2, *good, [b"LPUSH", b"h", b"x"], script=script, plan=plan)
         assert response[:2] == [b"not-done", b"5"]
         assert contents(client) == before
     assert call(2, [b"SET", f"{prefix}:{{r}}:mark".encode(), b"x"])[0] == b"invalid-request"
     word, replies = call(2, *good, [b"GET", b"s"])
-    assert (word, unpack(replies)) == (b"admitted", [b"OK", 0, 1, b"OK", b"x"])
+    assert (word, msgpack.unpackb(replies, raw=True)) == (b"admitted", [b"OK", 0, 1, b"OK", b"x"])
 
 
 def test_invalid_msgpack_payload_is_rejected(client: redis.Redis, handle: RedisHandle, prefix: str) -> None:
@@ -709,24 +708,13 @@ def test_cluster_keys_must_share_mark_slot() -> None:
             assert not node.exists("{r}")
 
 
-def test_unpack_matches_server_on_random_bytes(client: redis.Redis) -> None:
-    """`unpack` accepts only input that encodes exactly one value, and decodes it as the server does."""
-    rng, accepted = random.Random(7), 0
-    for size in [*range(1, 6), 29] * 100:
-        packed = rng.randbytes(size)
-        try:
-            value = unpack(packed)
-        except ValueError:
-            continue
-        accepted += 1
-        assert client.eval("return {cmsgpack.unpack(ARGV[1]) or false}", 0, packed) == [value]
-        for damaged in (packed[:-1], packed + b"\0"):
-            with pytest.raises(ValueError, match="MessagePack"):
-                unpack(damaged)
-    assert 50 < accepted < 100
-    for unsupported in (b"\x80", b"\xc1", b"\xc3", b"\xca\0\0\0\0"):  # map, reserved, true, float
-        with pytest.raises(ValueError, match="MessagePack"):
-            unpack(unsupported)
+@pytest.mark.parametrize("size", [0, 31, 32, 255, 256, 2**16 - 1, 2**16])
+def test_binary_values_and_missing_ones_survive_the_encoding(handle: RedisHandle, size: int) -> None:
+    """The sizes are the limits of MessagePack's string types, of which the server knows only some."""
+    value = b"\xff" * size
+    with handle.pipeline() as pipe:
+        pipe.set("value", value).mget("value", *["missing"] * 20).get("missing")
+    assert pipe.results == [True, [value, *[None] * 20], None]
 
 
 def test_listener_receives_pipeline_events(store: RedisReceiver, handle: RedisHandle) -> None:

@@ -5,6 +5,7 @@ import pickle
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 
+import msgpack
 import pytest
 import redis
 import redis.asyncio
@@ -30,7 +31,6 @@ from zkfence_receivers import (
     aio,
 )
 from zkfence_receivers._redis._library import SCRIPTS
-from zkfence_receivers._redis._pipelines._msgpack import pack_integer, pack_list, pack_text
 from zkfence_receivers.conformance import Grant, stamp
 from zkfence_receivers.testing import LocalRedis
 
@@ -185,7 +185,7 @@ def test_marks_and_unlisted_resources_stay_protected(client, store, key):
 def test_server_rejects_pipeline_that_changes_listed_mark(client, store):
     claim(store, "ab")
     keys = [MARKS[0], "zkfence:{a}:data", MARKS[1], "zkfence:{b}:data"]
-    payload = pack_list([pack_integer(0), pack_list([pack_list([pack_text(b"DEL"), pack_text(MARKS[1].encode())])])])
+    payload = msgpack.packb([0, [["DEL", MARKS[1]]]])
     senders = [stamp_sender(stamp(token, lock=lock)) for token, lock in ((7, "ns/a"), (6, "ns/b"))]
     reply = client.eval(SCRIPTS["change"].source, 4, *keys, "write+", senders[0], "", payload, senders[1], "")
     assert reply == [b"invalid-request", b"commands must not access the mark's key"]
