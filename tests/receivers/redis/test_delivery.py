@@ -27,6 +27,7 @@ from zkfence_receivers import (
     ZkfenceError,
 )
 from zkfence_receivers._redis._errors import translate
+from zkfence_receivers._redis._library import LIBRARY
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis
 
@@ -93,7 +94,7 @@ def test_redis_py_retry_is_applied_once(proxy: Proxy, direct: redis.Redis) -> No
         proxy.lose_reply("FCALL\r\n")
         handle.write(b"two")
         assert (proxy.lost, calls(direct, "fcall") - before, calls(direct, "mset")) == (1, 2, 2)
-        proxy.lose_reply("zkfence_1_delete\r\n")
+        proxy.lose_reply("zkfence_1_delete_with_floors\r\n")
         assert handle.delete() is True  # the retry returns the result of the first attempt
         assert proxy.lost == 2
         assert calls(direct, "del") == 1
@@ -369,7 +370,7 @@ COMMANDS = ["get", "set", "mset", "del", "exists", "strlen", "type", "persist", 
 def test_minimal_acl_permissions_are_sufficient(
     server: LocalRedis, direct: redis.Redis, call: list[str], probing: list[str]
 ) -> None:
-    RedisReceiver(direct).check()  # load the library as an administrator
+    direct.function_load(LIBRARY, replace=True)
     words = [f"+{command}" for command in [*COMMANDS, *call, *probing]]
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", *words)
     durability: Literal["verify", "asserted"] = "verify" if probing else "asserted"

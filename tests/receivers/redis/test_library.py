@@ -83,14 +83,14 @@ def test_library_is_upgraded_but_never_downgraded(client: redis.Redis) -> None:
     assert code(client) == newer
 
 
-def test_older_library_is_used_if_upgrade_is_denied(server: LocalRedis, client: redis.Redis) -> None:
+def test_scripts_replace_a_library_without_floors_if_upgrade_is_denied(server: LocalRedis, client: redis.Redis) -> None:
     [earlier] = json.loads((COMPAT / "0.1.0" / "redis.stored").read_text())["functions"]
     client.function_load(earlier)
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-function")
     with server.client(username="worker", password="secret") as worker:
         assert round_trips(RedisReceiver(worker))
     assert code(client) == earlier.encode()
-    assert calls(client, "eval") == 0
+    assert calls(client, "eval") > 0
 
 
 def labelled(revision):

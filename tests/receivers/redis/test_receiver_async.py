@@ -120,7 +120,7 @@ def test_lost_response_raises_outcome_unknown_and_retry_is_safe(server: LocalRed
         with pytest.raises(OutcomeUnknown) as caught:
             await handle.write(b"data")
         assert (await store.apply_stamped("r", b"data", caught.value.stamp)).duplicate
-        proxy.lose_reply("zkfence_1_read\r\n")
+        proxy.lose_reply("zkfence_1_read_with_floors\r\n")
         with pytest.raises(StoreFailed, match="did not respond"):
             await handle.read()
 
@@ -128,7 +128,7 @@ def test_lost_response_raises_outcome_unknown_and_retry_is_safe(server: LocalRed
         store = RedisReceiver(client, prefix=prefix)
         handle = await store.claim("r", stamp(8))
         await handle.write(b"one")
-        proxy.lose_reply("zkfence_1_delete\r\n")
+        proxy.lose_reply("zkfence_1_delete_with_floors\r\n")
         assert await handle.delete() is True  # the retry returns the result of the first attempt
         proxy.lose_reply("FCALL\r\n", then=lambda: newer.claim("r", stamp(9, holder="guid-b")))
         with pytest.raises(OutcomeUnknown, match="sent twice"):

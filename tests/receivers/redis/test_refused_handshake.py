@@ -97,7 +97,7 @@ def test_refused_handshake_of_pipeline_resend_leaves_outcome_unknown(worker, dir
 def test_unrecognized_error_from_sent_request_leaves_outcome_unknown(worker, direct):
     handle = worker.result(worker.store.claim("r", Grant(7)))
     direct.function_load(
-        "#!lua name=zkfence_1\nredis.register_function('zkfence_1_write', "
+        "#!lua name=zkfence_1\nredis.register_function('zkfence_1_write_with_floors', "
         "function(keys) redis.call('SET', keys[2], 'partial') error('unexpected') end)",
         replace=True,
     )
