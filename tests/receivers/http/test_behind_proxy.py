@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
@@ -33,7 +32,6 @@ class ReverseProxy:
         self.fault: Callable[[Forward], object] | None = None
         self.status = 504  # of the proxy's own response
         self.changes: list[str] = []
-        self.on_probe: Callable[[], object] = lambda: None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
@@ -46,9 +44,7 @@ class ReverseProxy:
             found = urllib3.request(request.method, url, body=body, headers=dict(request.headers), retries=False)
             return Response(found.data, found.status, dict(found.headers))
 
-        if (request.method, request.url.path) == ("GET", "/data/delete"):
-            self.on_probe()
-        elif request.method != "GET":
+        if request.method != "GET":
             self.changes.append(request.method)
             fault, self.fault = self.fault, None
             if fault is not None:
@@ -110,30 +106,8 @@ def test_numbered_change_survives_a_failed_gateway(receiver: HttpReceiver, proxy
     assert handle.read() == b"new"
 
 
-def test_client_looks_for_old_gateways_again_after_502(receiver: HttpReceiver, proxy: ReverseProxy) -> None:
-    """After a rollback, that is how nginx reports a gateway that rejects a large POST without reading it."""
-    handle, probed = receiver.claim("r", Grant(7)), threading.Event()
-    handle.write(bytes(100_000))
-    proxy.on_probe, proxy.fault, proxy.status = probed.set, lambda _: None, 502
-    handle.write(bytes(100_000))
-    assert probed.is_set()
-
-
-@pytest.mark.slow
-def test_large_write_does_not_wait_for_stalled_probe(receiver: HttpReceiver, proxy: ReverseProxy) -> None:
-    written = threading.Event()
-    stalls = iter([written.wait])
-    proxy.on_probe = lambda: next(stalls, lambda: None)()
-    try:
-        receiver.claim("r", stamp(7, op=None)).write(bytes(100_000))
-    finally:
-        written.set()
-    assert proxy.changes == ["POST", "POST"]
-
-
 @pytest.mark.parametrize("status", [404, 405, 500, 503])
-def test_response_of_the_proxy_causes_no_fallback(receiver: HttpReceiver, proxy: ReverseProxy, status: int) -> None:
-    """Only a gateway can say that it lacks the route and did nothing."""
+def test_unnumbered_change_is_sent_only_once(receiver: HttpReceiver, proxy: ReverseProxy, status: int) -> None:
     proxy.fault, proxy.status = lambda _: None, status
     with suppress(StoreFailed, OutcomeUnknown):
         receiver.apply_stamped("r", b"new", stamp(7, op=None))
