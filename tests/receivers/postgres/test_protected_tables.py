@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from pathlib import Path
 
 import asyncpg
 import django.db
@@ -18,8 +17,6 @@ from zkfence_receivers import PostgresReceiver, StoreBusy, StoreFailed, aio
 from zkfence_receivers._postgres._schema import Tables
 from zkfence_receivers._sql._protection import ProtectedTable
 from zkfence_receivers.testing import LocalPostgres
-from zkfence_receivers.testing._postgres import find_postgres
-from zkfence_receivers.words import Mode
 
 from ..orm.tools import orms as _configures_django  # noqa: F401
 from .tools.bench import LOCK, Bench, Grant
@@ -155,39 +152,22 @@ def test_fence_is_scoped_to_transaction_or_savepoint(bench: Bench, store: Postgr
     assert orders(bench)[1] == 2
 
 
-@pytest.mark.parametrize("written", [7, None], ids=["a change", "a reader's claim"])
-def test_old_version_can_write_protected_table_only_in_fenced_change(
-    bench: Bench, store: PostgresReceiver, written: int | None
-) -> None:
-    store.claim("order-1", Grant(6, Mode.READ))
-    with contextlib.nullcontext() if written else rejected(), bench.connection.transaction():
+def test_writing_the_mark_is_not_a_fence(bench: Bench, store: PostgresReceiver) -> None:
+    """The blocks of 0.2.0 and earlier do only that."""
+    store.claim("order-1", Grant(6))
+    with rejected(), bench.connection.transaction():
         bench.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).advisory_key("order-1"))
-        bench.sql("UPDATE marks SET token = 7, written = %s, lock = %s", written, LOCK)
-        bench.sql(UPDATE)
+        bench.sql("UPDATE marks SET token = 7, written = 7, lock = %s", LOCK)
         bench.sql(UPDATE)
 
 
-@pytest.mark.slow
-def test_xid_wraparound_does_not_authorize_unfenced_write() -> None:
-    with LocalPostgres() as server:
-        with contextlib.closing(Bench(server)) as bench:
-            bench.open().protect(bench.qualify("{}.rows"), resource="r")
-            bench.sql("DO $$ BEGIN FOR i IN 1..3 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$")
-            fence(bench, "r", stamp(7))
-            [(writer,)] = bench.sql("SELECT xmin::text::integer FROM {}.marks")
-            bench.sql("VACUUM FREEZE")
-        server.stop()
-        reset = Path(find_postgres()).resolve().with_name("pg_resetwal")
-        server._run([reset, "--epoch=1", f"--next-transaction-id={writer - 2}", server.folder / "data"])
-        server.restart()
-        with server.connect() as connection:
-            for number in range(writer - 2, writer + 2):
-                assert connection.execute("SELECT pg_current_xact_id()::text").fetchone() == (str(2**32 + number),)
-                with rejected():
-                    bench.add(connection, 1)
-                connection.rollback()
-            fence(bench, "r", stamp(7), connection)
-            bench.add(connection, 1)
+def test_reset_all_ends_only_the_fence_of_its_own_block(bench: Bench, store: PostgresReceiver) -> None:
+    with rejected(), store.transaction("order-1", Grant(7)) as connection:
+        connection.execute("RESET ALL")
+        connection.execute(bench.qualify(UPDATE))
+    with store.transaction("order-1", Grant(8)) as connection:
+        connection.execute(bench.qualify(UPDATE))
+    assert orders(bench)[1] == 1
 
 
 def test_every_statement_type_requires_fence_for_affected_rows(bench: Bench, store: PostgresReceiver) -> None:

@@ -13,7 +13,8 @@ from typing import Any, ClassVar
 import pytest
 
 from tests.receivers.tools.variant import Variant
-from zkfence_receivers import Action, AlreadyApplied, Reply, Request, SqliteReceiver, Stamp, aio
+from zkfence_receivers import Action, AlreadyApplied, Reply, SqliteReceiver, Stamp, aio
+from zkfence_receivers._sql._lost_responses import BlockRequest
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 
 UNSUPPORTED_HOOKS = {
@@ -72,9 +73,9 @@ class SqliteHarness(Harness):
             limits.setrlimit(limits.RLIMIT_FSIZE, before)
 
     def change(self, receiver: Any, resource: str, stamp: Stamp, payload: bytes) -> Reply:
-        request = Request(resource, Action.CHANGE, stamp, payload)
+        request = BlockRequest(resource, Action.CHANGE, stamp, payload, False)
         try:
-            with receiver.transaction(request) as connection:
+            with receiver._block([request]) as connection:
                 connection.set_authorizer(None)  # The authorizer denies user writes to this table.
                 statement = "INSERT OR REPLACE INTO zkfence_data (resource, data) VALUES (?, ?)"
                 connection.execute(statement, (resource, payload))
