@@ -129,7 +129,7 @@ def test_command_gets_token_and_status_is_propagated(
         ),
         (["report-7", "--", "/etc/passwd"], 126, "'/etc/passwd' cannot be executed"),
         (["--no-wait", "--", "nice", "sleep", "6"], 2, "the lock's name is missing before `--`"),
-        (["a", "--no-wait", "df", "-h"], 2, "put `--` before df"),
+        (["a", "--no-wait", "df", "-h"], 2, "put `--` before the command"),
         (["--", "-nightly", "no-such-command"], 127, "command not found: 'no-such-command'"),
         (["report-7", "--store", "nowhere", "--", "true"], 2, "existing directory"),
         (["a", "--hold-at-least", "soon", "--", "true"], 2, "1h30m"),
@@ -144,37 +144,18 @@ def test_invalid_invocation_fails_before_connecting(arguments: list[str], status
     assert message in result.stderr
 
 
-@pytest.mark.parametrize(
-    ("arguments", "names"),
-    [
-        ("a JOB --timeout 300", "--timeout"),
-        ("a JOB --info=secret --no-wait x --info secret", "--info, --no-wait"),
-        ("--info x a --temporary JOB --no-zk-tls", "--no-zk-tls"),
-        ("a JOB --info --restart", "--info"),
-        ("a JOB --no-wait -- --timeout 300", "--no-wait"),
-        ("a JOB -h -- x", "-h"),
-        ("- JOB - --no-wait", "--no-wait"),
-        ("a JOB words lock", None),
-        ("--info JOB a --timeout 300 --temporary JOB", None),
-        ("--misspelt x a --no-wait JOB", None),
-        ("a -- JOB --timeout 300", None),
-        ("a JOB -- --timeout 300", None),
-        ("a --help", None),
-    ],
-)
-def test_warning_names_only_options_taken_from_command(arguments: str, names: str | None) -> None:
-    errors = CliRunner(env={"ZKFENCE_ZK": "zk1:2181"}).invoke(app, ["run", *arguments.split()]).stderr
-    assert re.findall("warning: zkfence takes (.*) for itself", errors) == ([names] if names else [])
-    assert "secret" not in errors
+@pytest.mark.parametrize("command", ["run", "put"])
+@pytest.mark.parametrize("arguments", ["JOB", "JOB secret", "JOB -h", "JOB -h -- x", "JOB x -- secret"])
+def test_command_must_follow_the_separator(command: str, arguments: str) -> None:
+    words = [command, *["a"] * (command == "run"), *arguments.split()]
+    result = CliRunner(env={"ZKFENCE_ZK": "zk1:2181"}).invoke(app, words)
+    assert (result.exit_code, "put `--` before the command" in result.stderr) == (2, True)
+    assert "secret" not in result.stderr
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("redirection", ["", "2>&-", "2>/dev/full"])
-def test_option_after_command_still_applies_to_zkfence(zkfence_ensemble: LocalEnsemble, redirection: str) -> None:
-    script = f'"$0" run late-option echo a --zk {zkfence_ensemble.hosts} b {redirection}'
-    done = subprocess.run(["sh", "-c", script, ZKFENCE], capture_output=True, text=True, timeout=TIMEOUT, check=False)
-    assert (done.returncode, done.stdout) == (0, "a b\n")
-    assert done.stderr.count("takes --zk for") == (0 if redirection else 1)
+def test_everything_after_the_separator_reaches_the_command(zkfence_ensemble: LocalEnsemble) -> None:
+    with running(zkfence_ensemble.hosts, "a", command=("echo", "x", "--timeout", "1", "--", "-h")) as run:
+        assert run.wait() == (0, "x --timeout 1 -- -h\n", "")
 
 
 def test_usage_shows_separator() -> None:
