@@ -48,7 +48,7 @@ def test_command_modules_are_imported_lazily() -> None:
     result = run(program, "epoch", "--help")
     assert set(ast.literal_eval(result.stderr)) == {
         f"zkfence.cli._{name}"
-        for name in ("app", "docs", "options", "output", "ascii_fallback", "progress", "epoch_namespace", "zookeeper")
+        for name in ("app", "docs", "options", "output", "progress", "epoch_namespace", "zookeeper")
     }
 
 

@@ -77,7 +77,7 @@ def test_audit_protect_check_and_unprotect_table(db):
 
 def test_sql_option_needs_no_connection():
     protect = ("orders", "--resource", "order-{id}", "--audit", "--sql")
-    printed = run("postgres", "protect", "postgresql://127.0.0.1:1/shop", *protect, "--schema", "fence").stdout
+    printed = run("protect", "postgresql://127.0.0.1:1/shop?schema=fence", *protect).stdout
     expected = PostgresReceiver.protect_sql("orders", resource="order-{id}", audit=True, schema="fence")
     assert printed.strip() == expected.strip()
     printed = run("unprotect", "mysql://127.0.0.1:1/shop", "orders", "--sql").stdout

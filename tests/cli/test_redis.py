@@ -130,14 +130,14 @@ def test_deploy_as_a_worker_advises_an_administrator(server, client):
 
 
 def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> None:
-    safe = run("redis", "check", url, "--json")
+    safe = run("check", url, "--json")
     result = json.loads(safe.stdout)
     assert (safe.status, result["safe"], result["verified"], result["problems"]) == (0, True, True, [])
     assert any("FLUSHALL" in hint for hint in result["hints"])
     client.config_set("appendfsync", "everysec")
     client.config_set("maxmemory-policy", "allkeys-lru")
     try:
-        unsafe = run("redis", "check", url)
+        unsafe = run("check", url)
     finally:
         client.config_set("appendfsync", "always")
         client.config_set("maxmemory-policy", "noeviction")
@@ -145,7 +145,7 @@ def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> 
     assert unsafe.stdout.count("UNSAFE: ") == 2
     assert "appendfsync is 'everysec'" in unsafe.stdout
     client.execute_command("ACL", "SETUSER", "blind", "on", ">x", "~*", "+@all", "-config", "-info")
-    blind = run("redis", "check", url.replace(f":{SECRET}", "blind:x"))
+    blind = run("check", url.replace(f":{SECRET}", "blind:x"))
     assert blind.status == 3
     assert "UNKNOWN: " in blind.stdout
 
@@ -165,18 +165,18 @@ def test_commands_work_on_cluster() -> None:
     with LocalRedis(config={"cluster-enabled": "yes"}) as server, server.client() as node:
         node.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         wait_until(lambda: node.cluster("info")["cluster_state"] == "ok", timeout=60.0)
-        checked = run("redis", "check", server.url)
+        checked = run("check", server.url)
         assert (checked.status, "cluster, master" in checked.stdout) == (0, True)
         node.set("zkfence:{r}:data", "old")
         assert run("redis", "deploy", server.url).status == 0
-        assert run("redis", "adopt", server.url, "r", "--lock", LOCK, "--yes").status == 0
-        shown = json.loads(run("redis", "show", server.url, "r", "--json").stdout)
+        assert run("adopt", server.url, "r", "--lock", LOCK, "--yes").status == 0
+        shown = json.loads(run("show", server.url, "r", "--json").stdout)
         assert (shown["mark"]["token"], shown["data"]["bytes"]) == ("1", 3)
 
 
 @pytest.mark.parametrize("end", ["/reports", "/0/1", "/-1", "?databse=1"])
 def test_invalid_url_is_rejected(url: str, end: str) -> None:
-    result = run("redis", "show", url.removesuffix("/0") + end, "r")
+    result = run("show", url.removesuffix("/0") + end, "r")
     assert result.status == 1
     assert result.stderr.startswith(("invalid Redis URL", "unknown option"))
 
@@ -191,14 +191,14 @@ def test_password_is_never_printed(server: LocalRedis, client: redis.Redis, url:
         f"redis://user:{SECRET}@host:no-port/",
         "redis://[",
     ):
-        result = run("redis", "show", bad, "r")
+        result = run("show", bad, "r")
         assert result.status == 1
         assert not any(secret in result.stdout + result.stderr for secret in (SECRET, "wr0ng-pass"))
-    result = run("redis", "show", f"{server.url}?pasword={SECRET}", "r")
+    result = run("show", f"{server.url}?pasword={SECRET}", "r")
     assert result.status == 1
     assert "Traceback" not in result.stderr
     assert SECRET not in result.stderr
-    by_environment = run("redis", "show", server.url, "r", ZKFENCE_REDIS_PASSWORD=SECRET)
+    by_environment = run("show", server.url, "r", ZKFENCE_REDIS_PASSWORD=SECRET)
     assert by_environment.status == 3
     assert masked("rediss://me:x@h:1/0?password=x&a=b") == "rediss://me:***@h:1/0?…"
     assert masked("redis://secret@h/0") == "redis://***@h/0"  # redis-cli treats a lone user name as the password

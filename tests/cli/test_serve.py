@@ -22,6 +22,7 @@ import trustme
 from kazoo.client import KazooClient
 from typer.testing import CliRunner
 
+from tests.tools.postgres_url import postgres_url
 from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
 from zkfence.cli._app import app
@@ -60,7 +61,7 @@ def serving(*arguments: str, files: int = 0, **environment: str) -> Iterator[tup
 @pytest.fixture
 def files(tmp_path: Path) -> list[str]:
     (tmp_path / "store").mkdir()
-    return ["file", "serve", str(tmp_path / "store")]
+    return ["serve", str(tmp_path / "store")]
 
 
 @pytest.fixture(params=["file", *slow("sqlite", "redis", "postgres", "s3")])
@@ -68,26 +69,26 @@ def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
     """Return the command-line arguments that serve an empty store."""
     match request.param:
         case "file":
-            return ["file", "serve", str(tmp_path)]
+            return ["serve", str(tmp_path)]
         case "sqlite":
             (tmp_path / "store.db").touch()
-            return ["sqlite", "serve", str(tmp_path / "store.db")]
+            return ["serve", str(tmp_path / "store.db")]
         case "redis":
             redis: LocalRedis = request.getfixturevalue("zkfence_redis")
-            return ["redis", "serve", f"redis://{redis.host}:{redis.port}", "--prefix", tmp_path.name]
+            return ["serve", f"redis://{redis.host}:{redis.port}?prefix={tmp_path.name}"]
         case "postgres":
             postgres: LocalPostgres = request.getfixturevalue("zkfence_postgres")
             from zkfence_receivers import PostgresReceiver
 
             with PostgresReceiver(postgres.dsn, schema=f"served_{tmp_path.name}") as receiver:
                 receiver.migrate()
-            return ["postgres", "serve", postgres.dsn, "--schema", f"served_{tmp_path.name}"]
+            return ["serve", postgres_url(postgres.dsn, schema=f"served_{tmp_path.name}")]
         case _:
             s3: LocalS3 = request.getfixturevalue("zkfence_s3")
             monkeypatch.setenv("AWS_ACCESS_KEY_ID", "anyone")
             monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "anyone")
             monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
-            return ["s3", "serve", f"s3://{s3.bucket}/{tmp_path.name}", "--endpoint-url", s3.url]
+            return ["serve", f"s3://{s3.bucket}/{tmp_path.name}?endpoint_url={s3.url}"]
 
 
 def test_gateway_rejects_stale_writes(store: list[str]) -> None:
@@ -296,9 +297,9 @@ def test_invalid_configuration_fails_before_listening(files: list[str], tmp_path
         assert "HOST:PORT" in startup_error(*files, "--listen", address)
     for pem in (tmp_path / "nowhere", Path(__file__)):
         assert "PEM file" in startup_error(*files, "--tls", str(pem))
-    assert "does not exist" in startup_error("file", "serve", str(tmp_path / "nowhere"))
-    assert "does not exist" in startup_error("sqlite", "serve", str(tmp_path / "nowhere"))
-    assert "refused" in startup_error("redis", "serve", f"redis://127.0.0.1:{port}")
+    assert "does not exist" in startup_error("serve", str(tmp_path / "nowhere"))
+    assert "does not exist" in startup_error("serve", str(tmp_path / "nowhere"))
+    assert "refused" in startup_error("serve", f"redis://127.0.0.1:{port}")
     assert "--zk" in startup_error(*files, "--check-lease", ZKFENCE_ZK="")
     assert "without --check-lease" in startup_error(*files, "--zk", "zk1:2181")
     assert "host:port" in startup_error(*files, "--check-lease", "--zk", "zk1:port")

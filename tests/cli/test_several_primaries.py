@@ -7,6 +7,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.tools.mysql_replica import ReplicatedMySQL
+from tests.tools.postgres_url import postgres_url
 from zkfence_receivers import MySQLReceiver, PostgresReceiver
 from zkfence_receivers.testing import LocalPostgres
 
@@ -82,7 +83,7 @@ def test_postgres_that_subscribes_to_the_marks():
 
         assert warnings_of("check", worker) == ["this database subscribes to the marks of another one"]
         assert warnings_of("check", publisher.dsn) == []
-        assert warnings_of("postgres", "check", subscriber.dsn, "--schema", "local") == []
+        assert warnings_of("check", postgres_url(subscriber.dsn, schema="local")) == []
         target.execute("REVOKE pg_read_all_data FROM app; GRANT SELECT ON ALL TABLES IN SCHEMA zkfence TO app")
         target.execute("REVOKE SELECT ON pg_subscription_rel FROM PUBLIC")
         assert warnings_of("check", worker) == []

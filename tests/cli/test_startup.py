@@ -25,7 +25,7 @@ gc.unfreeze()
 from zkfence.cli import main
 main()
 """
-SLOW_IMPORTS = ("asyncio", "pydantic", "rich.progress", "boto3", "obstore", "psycopg", "pymysql", "redis")
+SLOW_IMPORTS = ("asyncio", "rich.progress", "boto3", "obstore", "psycopg", "pymysql", "redis")
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def imports(*modules: str) -> set[str]:
 
 def test_run_skips_slow_imports_process_scans_and_final_garbage_collection(trace):
     events = trace("run", "report", "--timeout", "1m", "--", "true")
-    assert not events & imports(*SLOW_IMPORTS, "importlib.metadata", "rich", "zkfence.cli._stores")
+    assert not events & imports(*SLOW_IMPORTS, "rich", "zkfence.cli._stores")
     assert not events & {"os.scandir /proc", "os.listdir /proc"}
     assert "frozen" in events
 

@@ -18,6 +18,7 @@ import urllib3
 from psycopg.conninfo import make_conninfo
 
 from tests.receivers.http.tools.http_server import serving
+from tests.tools.postgres_url import postgres_url
 from tests.tools.waiting import eventually
 from zkfence_receivers import (
     FileReceiver,
@@ -83,7 +84,6 @@ def test_check_reports_missing_permission_on_one_cluster_node() -> None:
 
 def test_check_honors_url_options(server: LocalRedis) -> None:
     assert "replicas" in failure("check", f"{server.url}?replicas=1&replicas_timeout=10ms")
-    assert "different values" in failure("redis", "check", f"{server.url}?prefix=a", "--prefix", "zkfence")
     with server.client() as admin:
         admin.config_set("appendfsync", "everysec")
     assert "appendfsync" in failure("check", server.url)
@@ -150,13 +150,7 @@ def test_check_reports_gateway_key_tls_and_zookeeper_errors() -> None:
 
 @pytest.mark.slow
 def test_check_reports_missing_postgres_privilege(zkfence_postgres: LocalPostgres) -> None:
-    check = (
-        "postgres",
-        "check",
-        make_conninfo(zkfence_postgres.dsn, user="probe", password="pw"),
-        "--schema",
-        "probed",
-    )
+    check = "check", postgres_url(make_conninfo(zkfence_postgres.dsn, user="probe", password="pw"), schema="probed")
     with zkfence_postgres.connect(autocommit=True) as admin:
         admin.execute("CREATE ROLE probe LOGIN PASSWORD 'pw'")
         assert "migration" in failure(*check)

@@ -7,15 +7,15 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from tests.tools.postgres_url import postgres_url
 from tests.tools.tiers import slow
 from zkfence.cli._stores import STORES, AddressError, store_at
-from zkfence.cli._stores._postgres import PostgresStore
 from zkfence_receivers import (
     FileReceiver,
     MySQLReceiver,
@@ -38,17 +38,15 @@ OLD, FORGED = Token.of(2, 9), Token(2**63 - 1)
 
 @dataclass
 class Case:
-    """A store and its CLI ``address`` and ``options``. ``write_raw`` writes data directly, bypassing the receiver."""
+    """A store and its CLI ``address``. ``write_raw`` writes data directly, bypassing the receiver."""
 
-    kind: str
     receiver: Receiver
     address: str
     secret: str = "no secret here"
     write_raw: Callable[[bytes], object] | None = None
-    options: list[str] = field(default_factory=list)
 
     def run(self, command: str, *rest: str, status: int = 0) -> str:
-        result = run(self.kind, command, self.address, *rest, *self.options)
+        result = run(command, self.address, *rest)
         assert result.status == status, result
         assert self.secret not in result.stdout + result.stderr
         return result.stdout
@@ -61,33 +59,31 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
             case "file":
                 root = tmp_path / "store"
                 receiver: Receiver = stack.enter_context(FileReceiver(root))
-                yield Case("file", receiver, str(root), write_raw=(root / "p").write_bytes)
+                yield Case(receiver, str(root), write_raw=(root / "p").write_bytes)
             case "sqlite":
                 path = tmp_path / "store.db"
-                yield Case("sqlite", stack.enter_context(SqliteReceiver(path)), str(path))
+                yield Case(stack.enter_context(SqliteReceiver(path)), str(path))
             case "redis":
                 redis: LocalRedis = request.getfixturevalue("zkfence_redis")
                 keys = stack.enter_context(redis.client())
                 prefix = tmp_path.name
                 yield Case(
-                    "redis",
                     RedisReceiver(keys, prefix=prefix),
-                    f"redis://default:any-s3cret@{redis.host}:{redis.port}",
+                    f"redis://default:any-s3cret@{redis.host}:{redis.port}?prefix={prefix}",
                     secret="any-s3cret",
                     write_raw=lambda data: keys.set(f"{prefix}:{{p}}:data", data),
-                    options=["--prefix", prefix],
                 )
             case "postgres":
                 server: LocalPostgres = request.getfixturevalue("zkfence_postgres")
                 schema = f"cli_{tmp_path.name}"
                 postgres = stack.enter_context(PostgresReceiver(server.dsn, schema=schema))
                 postgres.migrate()
-                yield Case("postgres", postgres, server.dsn, secret=server.password, options=["--schema", schema])
+                yield Case(postgres, postgres_url(server.dsn, schema=schema), secret=server.password)
             case "mysql":
                 mariadb: LocalMariaDB = request.getfixturevalue("zkfence_mariadb")
                 mysql = stack.enter_context(MySQLReceiver(mariadb.url))
                 mysql.migrate()
-                yield Case("mysql", mysql, mariadb.url, secret=mariadb.password)
+                yield Case(mysql, mariadb.url, secret=mariadb.password)
             case "s3":
                 store: LocalS3 = request.getfixturevalue("zkfence_s3")
                 monkeypatch.setenv("AWS_ACCESS_KEY_ID", "anyone")
@@ -97,11 +93,9 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                 stack.callback(client.close)
                 prefix = tmp_path.name
                 yield Case(
-                    "s3",
                     stack.enter_context(S3Receiver(client, store.bucket, prefix=prefix)),
-                    f"s3://{store.bucket}/{prefix}",
+                    f"s3://{store.bucket}/{prefix}?endpoint_url={store.url}",
                     write_raw=lambda data: client.put_object(Bucket=store.bucket, Key=f"{prefix}/p", Body=data),
-                    options=["--endpoint-url", store.url],
                 )
             case "objects":
                 obstore = pytest.importorskip("obstore")
@@ -111,11 +105,9 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                 cloud = stack.enter_context(google())
                 bucket, prefix = cloud.store(), tmp_path.name
                 yield Case(
-                    "objects",
                     stack.enter_context(ObjectStoreReceiver(bucket, prefix=prefix)),
-                    f"gs://bucket/{prefix}",
+                    f"gs://bucket/{prefix}?endpoint_url=http://127.0.0.1:{cloud.server_port}",
                     write_raw=lambda data: obstore.put(bucket, f"{prefix}/p", data),
-                    options=["--endpoint-url", f"http://127.0.0.1:{cloud.server_port}"],
                 )
             case kind:
                 pytest.fail(f"{kind} is not tried here")
@@ -131,9 +123,6 @@ def test_check_show_adopt_and_reset_mark_on_every_store(case: Case) -> None:
     case.run("show", "r", status=3)
     case.receiver.claim("r", stamp(OLD)).write(b"12345")
     assert json.loads(case.run("show", "r", "--json"))["data"]["bytes"] == 5
-    if case.options and "://" in case.address:
-        flag, value = case.options
-        assert "5 bytes" in run("show", f"{case.address}?{flag[2:].replace('-', '_')}={value}", "r").stdout
 
     case.receiver.claim("r", stamp(FORGED))
     case.run("reset-mark", "r", "--expect", str(FORGED), "--to", "2.9", "--reason", "forged, ticket 4711", "--yes")
@@ -189,7 +178,7 @@ def test_invalid_address_error_lists_valid_forms(address: str) -> None:
     assert "secret" not in str(raised.value)
 
 
-def test_store_type_argument_is_optional(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_home_directory_is_expanded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "reports").mkdir()
     for file in ("reports", "reports.db"):
@@ -215,8 +204,9 @@ def test_empty_address_does_not_mean_current_directory(
     address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    result = run("file", "check", address)
-    assert (result.status, "empty" in result.stderr, list(tmp_path.iterdir())) == (1, True, [])
+    result = run("check", address)
+    assert (result.status, list(tmp_path.iterdir())) == (1, [])
+    assert ("empty" if address else "must be an existing directory") in result.stderr
 
 
 def test_migration_prints_working_schema_sql(zkfence_postgres: LocalPostgres) -> None:
@@ -237,16 +227,17 @@ def test_check_warns_about_sqlite_versions_with_corruption_bug(
     monkeypatch.setattr("sqlite3.sqlite_version", version)
     monkeypatch.setattr("sqlite3.sqlite_version_info", tuple(map(int, version.split("."))))
     SqliteReceiver(tmp_path / "store.db").close()
-    checked = run("sqlite", "check", str(tmp_path / "store.db"))
+    checked = run("check", str(tmp_path / "store.db"))
     assert (checked.status, f"SQLite {version} can damage" in checked.stdout) == (0, warns)
 
 
 def test_asserted_option_skips_durability_check(zkfence_postgres: LocalPostgres) -> None:
     with PostgresReceiver(zkfence_postgres.dsn, schema="asserted") as store:
         store.migrate()
-    checked = run("postgres", "check", zkfence_postgres.dsn, "--asserted", "--schema", "asserted")
+    url = postgres_url(zkfence_postgres.dsn, schema="asserted", durability="asserted")
+    checked = run("check", url)
     assert (checked.status, "not checked" in checked.stdout) == (3, True)
-    with PostgresStore(zkfence_postgres.dsn, asserted=True).open() as (receiver, _):
+    with store_at(url).open() as (receiver, _):
         assert isinstance(receiver, PostgresReceiver)
         assert receiver.durability == "asserted"
 
@@ -259,7 +250,6 @@ def test_invalid_schema_name_is_usage_error(name: str) -> None:
 
 def test_connection_error_hides_password(zkfence_postgres: LocalPostgres, closed_address: str) -> None:
     result = run(
-        "postgres",
         "show",
         psycopg.conninfo.make_conninfo(zkfence_postgres.dsn, port=closed_address.partition(":")[2]),
         "r",
@@ -270,10 +260,10 @@ def test_connection_error_hides_password(zkfence_postgres: LocalPostgres, closed
 
 @pytest.mark.parametrize(
     "address",
-    ["redis://me:s3cret@h/", "postgresql://me:p@s3cret@127.0.0.1/d", "postgresql://me:s3cret/x@127.0.0.1/d", "s3cret"],
+    ["postgresql://me:p@s3cret@127.0.0.1/d", "postgresql://me:s3cret/x@127.0.0.1/d"],
 )
 def test_malformed_address_does_not_leak_password(address: str) -> None:
-    result = run("postgres", "show", address, "r")
+    result = run("show", address, "r")
     assert (result.status, "%40" in result.stderr, "s3cret" in result.stderr) == (1, True, False)
 
 
@@ -286,7 +276,7 @@ def test_missing_obstore_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> N
     assert (result.status, "zkfence[objects]" in result.stderr) == (1, True)
 
 
-@pytest.mark.parametrize("url", ["bucket/prefix", "s3://bucket", "s3:///prefix"])
+@pytest.mark.parametrize("url", ["s3://bucket", "s3:///prefix"])
 def test_invalid_s3_url_is_usage_error(url: str) -> None:
-    result = run("s3", "show", url, "r")
+    result = run("show", url, "r")
     assert (result.status, "s3://bucket/prefix" in result.stderr) == (2, True)

@@ -52,7 +52,7 @@ def test_reports_damaged_resource_and_continues(tmp_path):
             for name in "abc":
                 commit(place, store.claim_dataset(name, Grant(token)), {"a": b"rows"})
     (tmp_path / ".zkfence" / "b.mark").write_text("damaged")
-    result = run("file", "sweep", f"file://{tmp_path}?retention=0", "--json")
+    result = run("sweep", f"file://{tmp_path}?retention=0", "--json")
     report = json.loads(result.stdout)
     assert (result.status, report["removed"], list(report["failed"]), place.versions()) == (1, 2, ["b"], 4)
 

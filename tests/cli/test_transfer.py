@@ -76,6 +76,13 @@ def test_get_with_path_option_prints_dataset_directory(shell, store):
 
 
 @pytest.mark.slow
+def test_get_prints_a_path_that_is_not_utf8_unchanged(shell, tmp_path):
+    with FileReceiver(tmp_path / os.fsdecode(b"caf\xe9")) as store:
+        store.claim("r", Grant(5)).write(b"data")
+    assert shell('cat "$(zkfence get r --store ./caf* --path)"').stdout == b"data"
+
+
+@pytest.mark.slow
 def test_get_creates_no_store(shell, tmp_path):
     done = shell("for url in . file:new sqlite:new.db; do zkfence get r --store $url; echo $?; done")
     assert (done.stdout, list(tmp_path.iterdir())) == (b"3\n3\n3\n", [])

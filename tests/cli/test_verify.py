@@ -59,28 +59,17 @@ def test_violation_is_shown_with_one_column_per_process(broken: Path) -> None:
 
 
 @pytest.mark.slow
-def test_diagram_falls_back_to_ascii(broken: Path) -> None:
-    environment = os.environ | {"PYTHONIOENCODING": "latin-1", "COLUMNS": "100"}
-    result = subprocess.run(
-        [sys.executable, "-c", "from zkfence.cli import main; main()", "verify", broken],
-        capture_output=True, text=True, encoding="latin-1", env=environment, check=False,
-    )  # fmt: skip
-    assert (result.returncode, result.stderr) == (1, "")
-    assert "+ claim 1.3" in result.stdout
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("utf8_mode", "corner"), [("0", "+"), ("1", "┌")])
-def test_report_in_c_locale_keeps_the_bytes_of_paths(broken, utf8_mode, corner):
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-8"])
+def test_report_escapes_what_the_terminal_cannot_show(broken, encoding):
     name = "Bücher".encode() + b"-\xff.jsonl"
     path = next(broken.iterdir()).rename(broken / os.fsdecode(name))
     path.write_bytes(path.read_bytes() + b"{")  # the report names a file whose last line is incomplete
     command = [sys.executable, "-c", "from zkfence.cli import main; main()", "verify", broken]
-    environment = os.environ | {"LC_ALL": "C", "PYTHONUTF8": utf8_mode, "COLUMNS": "100"}
+    environment = os.environ | {"PYTHONIOENCODING": encoding, "COLUMNS": "100"}
     result = subprocess.run(command, capture_output=True, env=environment, check=False)
     assert (result.returncode, result.stderr) == (1, b"")
-    assert name + b" ends with an incomplete line" in result.stdout
-    assert f"{corner} claim 1.3".encode() in result.stdout
+    assert r"Bücher-\udcff.jsonl ends with an incomplete line".encode(encoding) in result.stdout
+    assert "┌ claim 1.3".encode(encoding, "backslashreplace") in result.stdout
 
 
 def test_json_output_is_complete_and_parseable(broken: Path) -> None:

@@ -271,12 +271,9 @@ def test_malformed_variable_name_is_rejected(monkeypatch, name):
         zkfence.connect()
 
 
-def test_flags_are_validated_like_variables(closed_address):
-    for words in (
-        ["locks", "list", "--namespace", "/reports # production"],
-        ["receiver", "redis", "check", f"redis://{closed_address}", "--prefix", "reports # production"],
-    ):
-        assert "contains a comment" in CliRunner().invoke(app, words).output
+def test_flags_are_validated_like_variables():
+    words = ["locks", "list", "--namespace", "/reports # production"]
+    assert "contains a comment" in CliRunner().invoke(app, words).output
 
 
 def test_repr_hides_secrets():

@@ -425,7 +425,7 @@ def test_retire_command_retires_marks(shop, zkfence_ensemble, tmp_path):
         shop.lock("order-2").acquire().release()
         assert json.loads(run("retire", path, "order-", "--dry-run", "--json", *where).stdout)["retired"] == 1
         assert store.mark("order-1") is not None
-        ended = run("sqlite", "retire", path, "order-", *where)
+        ended = run("retire", path, "order-", *where)
         assert ended.status == 0, ended.stderr
         assert "1 retired" in ended.stdout
         assert "'order-2' holds the floor back and is idle" in ended.stdout

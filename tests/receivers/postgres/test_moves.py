@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from tests.cli.tools.receiver_command import run
+from tests.tools.postgres_url import postgres_url
 from tests.tools.waiting import eventually
 from zkfence_receivers import PostgresReceiver, StaleToken, StoreFailed, Token
 from zkfence_receivers._health import check_health, trial_claim
@@ -20,7 +21,7 @@ from .tools.guard import fence, run_tool, stamp
 
 
 def check(bench: Bench) -> dict:
-    result = run("postgres", "check", bench.server.dsn, "--schema", bench.schema, "--json")
+    result = run("check", postgres_url(bench.server.dsn, schema=bench.schema), "--json")
     found = json.loads(result.stdout)
     assert result.status == (1 if found["problems"] else 0)
     return found

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cli.tools.receiver_command import run
+from tests.tools.postgres_url import postgres_url
 
 from .tools.bench import Bench
 from .tools.guard import fenced, rejected
@@ -23,7 +24,7 @@ def test_new_partition_only_warns_unless_its_rows_are_unprotected(bench: Bench) 
     bench.sql("CREATE TABLE {}.parts (id integer) PARTITION BY LIST (id)")
     bench.open().protect(bench.qualify("{}.parts"), resource="part-{id}")
     bench.sql("CREATE TABLE {}.late PARTITION OF {}.parts DEFAULT")
-    check = ("postgres", "check", bench.server.dsn, "--schema", bench.schema)
+    check = ("check", postgres_url(bench.server.dsn, schema=bench.schema))
     result = run(*check)
     assert (result.status, "WARNING" in result.stdout, "TRUNCATE" in result.stdout) == (0, True, True)
     bench.sql("ALTER TABLE {}.late DISABLE TRIGGER zkfence_update")

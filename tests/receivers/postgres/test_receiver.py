@@ -233,7 +233,7 @@ def test_non_durable_server_is_rejected(dedicated_server: LocalPostgres, setting
         disable_setting(dedicated_server, setting)
         requests = [lambda: handle.write(b"two"), handle.delete, lambda: store.claim("new", Grant(8)), store.check]
         for attempt in requests:
-            with pytest.raises(UnsafeStore, match=f"{setting} is 'off'.*{safe_with}.*durability=.*--asserted"):
+            with pytest.raises(UnsafeStore, match=f"{setting} is 'off'.*{safe_with}.*durability=.*durability=asserted"):
                 attempt()
         with pytest.raises(UnsafeStore), handle.transaction():
             pytest.fail("the block must not run")

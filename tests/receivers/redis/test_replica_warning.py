@@ -53,11 +53,11 @@ def test_no_warning_if_replicas_is_set_or_durability_is_asserted(client, options
 
 
 def test_both_check_commands_warn(server):
-    result = run("redis", "check", server.url)
+    result = run("check", server.url)
     assert result.status == 0
     assert "WARNING" in result.stdout
     assert "is durable and accepts claims" not in result.stdout
-    assert "replicas=1" in json.loads(run("redis", "check", server.url, "--json").stdout)["warnings"][0]
+    assert "replicas=1" in json.loads(run("check", server.url, "--json").stdout)["warnings"][0]
     with MemoryZooKeeper() as zookeeper:
         output = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, server.url]).output
     assert any("replicas=1" in line and "warning" in line.lower() for line in output.splitlines()), output
@@ -89,7 +89,7 @@ def master():
 def test_backup_does_not_count_as_a_replica(master):
     with master.client() as client:
         RedisReceiver(client).claim("r", stamp(7)).write(b"data")
-    assert "is durable and accepts claims" in run("redis", "check", master.url).stdout
+    assert "is durable and accepts claims" in run("check", master.url).stdout
     with MemoryZooKeeper() as zookeeper:
         output = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, master.url]).output
     assert str(master.port) in output
