@@ -8,7 +8,7 @@ set -u
 
 # ci includes the first tier on the newest Python. The version in a step's name can be replaced by another one.
 # The second tier compiles uWSGI, which needs libpython, and conda-forge's python package omits that from 3.15 on.
-steps=(demo ci docs python-3.12 python-3.13 python-3.14 second-tier-3.14 test-current test-newest test-lowest test-fallback test-ceph test-booted debian-13 campaign long)
+steps=(demo ci docs python-3.12 python-3.13 python-3.14 second-tier-3.14 test-current test-newest test-lowest test-ceph test-booted debian-13 campaign long)
 
 cd "$(dirname "$0")/.." || exit
 root=$PWD

@@ -34,7 +34,6 @@ from kazoo.security import CREATOR_ALL_ACL
 
 import zkfence
 from tests.tools.waiting import eventually, time_limit
-from zkfence._client import _client, _compat
 from zkfence._client._connection import BatchingConnection, PingTimer
 from zkfence.testing import LocalEnsemble
 
@@ -68,7 +67,6 @@ def work(client: KazooClient, root: str, rounds: int) -> None:
 
 
 def test_mixed_requests_from_many_threads(zk: zkfence.Client, zkfence_namespace: str) -> None:
-    assert isinstance(zk._connection, BatchingConnection)
     errors: list[BaseException] = []
 
     def run(number: int) -> None:
@@ -352,17 +350,12 @@ def test_xid_wraps_around(zk: zkfence.Client, zkfence_namespace: str) -> None:
 
 
 @pytest.mark.slow
-def test_idle_session_is_kept_alive(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first client uses zkfence's I/O loop, and the second one kazoo's."""
-    clients = [connect(session_timeout=4.0)]
-    monkeypatch.setattr(_compat.kazoo, "__version__", "2.99.0")
-    monkeypatch.setattr(_client, "_warned", True)
-    clients.append(connect(session_timeout=4.0))
-    assert [isinstance(client._connection, BatchingConnection) for client in clients] == [True, False]
-    sessions = [client.client_id for client in clients]
+def test_idle_session_is_kept_alive(connect: Connect) -> None:
+    client = connect(session_timeout=4.0)
+    session = client.client_id
     time.sleep(5)  # the 4 s session timeout tolerates a ping that is over 2 s late
-    assert all(client.exists("/") for client in clients)
-    assert [client.client_id for client in clients] == sessions
+    assert client.exists("/")
+    assert client.client_id == session
 
 
 @pytest.mark.slow

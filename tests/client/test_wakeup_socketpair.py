@@ -30,16 +30,6 @@ def sleep_on(wakeup: WakeupSocketpair, timeout: float) -> bool:
     return not may or bool(events)
 
 
-def test_wakeups_are_counted(wakeup: WakeupSocketpair) -> None:
-    assert wakeup.send(b"\0") == 1
-    wakeup.send(b"\0")
-    assert wakeup.has_input
-    assert (wakeup.recv(1), wakeup.recv(1)) == (b"\0", b"\0")
-    assert not wakeup.has_input
-    with pytest.raises(BlockingIOError):
-        wakeup.recv(1)
-
-
 def test_send_never_blocks_without_reader(wakeup: WakeupSocketpair) -> None:
     wakeup.begin_sleep()
     for _ in range(100_000):

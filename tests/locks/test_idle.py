@@ -13,7 +13,6 @@ import zkfence
 from tests.tools.proxy import CREATE2, Proxy, of
 from tests.tools.waiting import TIMEOUT, Stopwatch, eventually
 from zkfence import FencedLock
-from zkfence._client._compat import incompatibilities
 from zkfence._clock import now, started_at
 from zkfence._core._operations import Backoff
 from zkfence._session import _session
@@ -22,7 +21,6 @@ from zkfence._session._session import Session
 pytestmark = pytest.mark.slow
 
 SESSION_TIMEOUT = 4.0
-own_loop_only = pytest.mark.skipif(bool(incompatibilities()), reason="the fallback loop reports no responses")
 
 
 def waited_for_proof(faults):
@@ -53,7 +51,6 @@ def test_idle_client_acquires_free_lock_immediately(connect, zkfence_ensemble, z
             assert not waited_for_proof(faults) or watch.stall_time > SESSION_TIMEOUT / 10, lock.name
 
 
-@own_loop_only
 def test_response_reports_send_time_of_its_request(zkfence_ensemble, zkfence_namespace):
     with Proxy(zkfence_ensemble.hosts) as proxy, zkfence.connect(proxy.address, session_timeout=30.0) as client:
         client.exists(zkfence_namespace, watch=lambda event: None)
@@ -71,7 +68,6 @@ def test_response_reports_send_time_of_its_request(zkfence_ensemble, zkfence_nam
         assert began <= reported[0] <= between <= reported[1]
 
 
-@own_loop_only
 def test_watch_event_does_not_count_as_response():
     client, reported = zkfence.Client("127.0.0.1:1"), []
     client._observe(reported.append, lambda: False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import signal
 import subprocess
 import sys
@@ -48,10 +47,10 @@ class Worker:
         self._process.send_signal(signum)
 
     def expect_exit(self, status: int) -> str:
-        """Assert the exit status and return stderr, without the kazoo version warning of `make test-fallback`."""
+        """Assert the exit status and return stderr."""
         _, errors = self._process.communicate(timeout=EXIT_TIMEOUT)
         assert self._process.returncode == status, errors
-        return re.sub(r"untested kazoo version.*\n", "", errors)
+        return errors
 
     def kill(self) -> None:
         self._process.kill()

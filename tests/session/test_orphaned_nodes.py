@@ -111,8 +111,7 @@ def test_searches_for_late_nodes_spare_held_locks_and_end(lock, proxy, monkeypat
         eventually(lambda: proxy.requests[GET_EPHEMERALS] >= 2, "the client has searched again")
         finish_background_jobs(session.client)
         assert session.client.exists(grant.path)
-    if not session.needs_reads:  # with an unknown kazoo version, the heartbeat keeps running to send them
-        eventually(lambda: not session._heartbeat._is_running, "the heartbeat exits")
+    eventually(lambda: not session._heartbeat._is_running, "the heartbeat exits")
     assert proxy.requests[GET_EPHEMERALS] <= 3
 
 

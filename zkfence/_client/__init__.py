@@ -13,9 +13,10 @@
 - ``_session_timeout``: the timeout that the servers granted.
 - ``_containers``: container nodes in transactions.
 - ``_internals``: access to private kazoo attributes, which also works with a plain KazooClient.
-- ``_compat``: checks that the installed kazoo has the private attributes that this package uses.
 """
 
-from ._compat import check_kazoo
+import kazoo
 
-check_kazoo()  # must run before any module imports kazoo's private names
+# pip only warns if a later installation replaces kazoo, and overriding a renamed private method would fail silently.
+if not kazoo.__version__.startswith("2.11."):
+    raise ImportError(f"zkfence cannot use kazoo {kazoo.__version__}: pip install 'kazoo>=2.11,<2.12'")

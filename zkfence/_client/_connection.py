@@ -155,8 +155,7 @@ class BatchingConnection(StoppableConnection):
     """A kazoo connection whose I/O loop batches requests and responses.
 
     kazoo still handles connecting, authentication, states, retries and most responses. Its loop sends one request per
-    iteration, whereas this one sends all queued requests and reads all available responses. `_compat` lists the kazoo
-    internals that it relies on.
+    iteration, whereas this one sends all queued requests and reads all available responses.
     """
 
     _socket: BufferedSocket

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import math
-import select
 import socket
 import ssl
 import threading
@@ -33,7 +32,7 @@ _JOIN_TIMEOUT: Final = 1.0  # seconds; a blocked callback must not prevent the c
 class Handler(SequentialThreadingHandler):
     """kazoo's threading handler with cheaper polling, fast shutdown and TLS hostname verification.
 
-    It uses only kazoo's public extension point, so it works with any kazoo version. Each client needs its own handler.
+    Each client needs its own handler.
     """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
@@ -81,41 +80,25 @@ class Handler(SequentialThreadingHandler):
     def select(
         self, rlist: Sequence[Any], wlist: Sequence[Any], xlist: Sequence[Any], timeout: float | None = None
     ) -> tuple[list[Any], list[Any], list[Any]]:
-        """Like `select.select`, without a new epoll object per call. Raises OSError after the shutdown deadline."""
-        known = all(isinstance(item, BufferedSocket | WakeupSocketpair) for item in (*rlist, *wlist))
-        if not known or xlist or not (rlist or wlist):
-            readable, writable, exceptional = super().select(rlist, wlist, xlist, timeout)
-            return readable, writable, exceptional
-        if not rlist and all(sock.has_room for sock in wlist):  # fast path: kazoo calls this before each send
-            return [], list(wlist), []
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
-        wakeups = [item for item in rlist if isinstance(item, WakeupSocketpair)]
-        while True:
-            for item in (*rlist, *wlist):
-                if isinstance(item, BufferedSocket):
-                    item.flush()
-            # Without a wakeup socket to interrupt the wait, check periodically whether the client was stopped.
-            wait = deadline - time.monotonic() if wakeups else min(deadline - time.monotonic(), STOP_CHECK_INTERVAL)
-            ready = self._poll(rlist, wlist, wakeups, max(self.shutdown.limit(min(wait, 3600.0)), 0))
-            if ready[0] or ready[1] or time.monotonic() >= deadline:
-                return ready
+        """Like `select.select`, for the server's socket, which kazoo lists first. Ignores the wakeup socket.
 
-    def _poll(
-        self, rlist: Sequence[Any], wlist: Sequence[Any], wakeups: Sequence[WakeupSocketpair], timeout: float
-    ) -> tuple[list[Any], list[Any], list[Any]]:
-        poller = new_poller()
-        for item in {id(item): item for item in (*rlist, *wlist)}.values():
-            poller.register(item, item.wants if isinstance(item, BufferedSocket) else select.POLLIN)
-        has_input = any(item.has_input for item in rlist)
-        may_sleep = [wakeup.begin_sleep() for wakeup in wakeups]  # a list, because all() would short-circuit
-        events: dict[int, int] = {}
-        try:
-            events.update(poller.poll(0 if has_input or not all(may_sleep) else math.ceil(timeout * 1000)))
-        finally:
-            for wakeup in wakeups:
-                wakeup.end_sleep(woken=wakeup.fileno() in events)
-        readable = [item for item in rlist if item.has_input or (item not in wakeups and item.fileno() in events)]
-        return readable, [sock for sock in wlist if sock.has_room], []
+        kazoo waits here only during the handshake and to send a ping, because `BatchingConnection` replaces its loop.
+        Raises OSError after the shutdown deadline.
+        """
+        sock: BufferedSocket = (rlist or wlist)[0]
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        while rlist or not sock.has_room:
+            sock.flush()
+            # Nothing interrupts this wait, so check periodically whether the client was stopped.
+            wait = max(self.shutdown.limit(min(deadline - time.monotonic(), STOP_CHECK_INTERVAL)), 0)
+            poller = new_poller()
+            poller.register(sock, sock.wants)
+            has_event = bool(rlist and sock.has_input) or poller.poll(math.ceil(wait * 1000))
+            if rlist and has_event:
+                return [sock], [], []
+            if time.monotonic() >= deadline and not (wlist and sock.has_room):
+                return [], [], []
+        return [], [sock], []
 
     def dispatch_callback(self, callback: Callback) -> None:
         """Run a watch callback inline if it never blocks, and otherwise in kazoo's callback thread."""
@@ -200,18 +183,6 @@ class WakeupSocketpair:
         return len(data)
 
     # --- called by the connection thread -----------------------------------------------------------------------------
-
-    @property
-    def has_input(self) -> bool:
-        return bool(self._wakeups)
-
-    def recv(self, size: int) -> bytes:
-        """Consume one wakeup. Like a non-blocking socket, raise BlockingIOError if there is none."""
-        try:
-            self._wakeups.popleft()
-        except IndexError:
-            raise BlockingIOError from None
-        return _WAKEUP
 
     def drain(self) -> None:
         """Consume all wakeups. Always check the request queue after this call, not before."""

@@ -1,4 +1,4 @@
-"""Accessors for the private KazooClient attributes that sessions need. `_compat` checks that they exist."""
+"""Accessors for the private KazooClient attributes that sessions need."""
 
 from __future__ import annotations
 

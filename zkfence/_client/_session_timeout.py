@@ -15,7 +15,6 @@ from kazoo.protocol.serialization import Connect
 
 from .._clock import now
 from .._logging import get_logger
-from ._compat import incompatibilities
 
 _log: Final = get_logger()
 _READ_SHARE: Final = 2.0 / 3.0  # kazoo's read timeout, as a fraction of the negotiated session timeout
@@ -99,11 +98,7 @@ def _from_loop(connection: ConnectionHandler) -> float | None:
     while frame is not None and frame.f_code is not loop:
         frame = frame.f_back
     read_timeout = None if frame is None else frame.f_locals.get("read_timeout")
-    if not isinstance(read_timeout, float):
-        return None
-    timeout = round(read_timeout / _READ_SHARE, 3)
-    # An unknown kazoo version may use another fraction, and a lease must not be overestimated.
-    return min(timeout, connection.client._session_timeout / 1000) if incompatibilities() else timeout
+    return round(read_timeout / _READ_SHARE, 3) if isinstance(read_timeout, float) else None
 
 
 class SessionTimeout(NamedTuple):

@@ -38,7 +38,7 @@ class BufferedSocket:
         self._reading_wants: int = select.POLLIN
         self._writing_wants: int = select.POLLOUT
 
-    # --- socket interface for kazoo's own loop -----------------------------------------------------------------------
+    # --- socket interface for kazoo's handshake ----------------------------------------------------------------------
 
     def fileno(self) -> int:
         return self._sock.fileno()

@@ -87,7 +87,7 @@ def check_as_worker(
             # out.
             if situation is not None:
                 yield check_epochs(session, layout, situation.issued, left())
-            yield _check_versions(client)
+            yield Finding("versions", Status.OK, f"zkfence {version('zkfence')}, kazoo {version('kazoo')}")
     except AccessDenied as error:
         yield Finding("namespace", Status.WRONG, str(error), "Check --zk-auth or ZKFENCE_ZK_SASL, and --acl")
     except LockError as error:
@@ -234,13 +234,6 @@ def _compare_clocks(client: Client, parent: str, left: Callable[[], float]) -> F
         f"the local clock is {abs(ahead):.0f} s {'ahead of' if ahead > 0 else 'behind'} ZooKeeper's",
         "Clock skew does not affect lock safety, but makes logs hard to compare. Use NTP on both hosts",
     )
-
-
-def _check_versions(client: Client) -> Finding:
-    found = f"zkfence {version('zkfence')}, kazoo {version('kazoo')}"
-    if client._has_own_loop:
-        return Finding("versions", Status.OK, found)
-    return Finding("versions", Status.WARNING, found, "Locks are slower with this untested kazoo version")
 
 
 def _child_path(parent: str, name: str) -> str:

@@ -1,80 +1,44 @@
-"""Tests for the kazoo internals that the client depends on, and for the fallback if they change."""
+"""Tests for the kazoo internals that the client depends on."""
 
 from __future__ import annotations
 
 import re
+import struct
 import subprocess
 import sys
 import uuid
+from importlib.metadata import requires
 from pathlib import Path
 
-import kazoo
 import pytest
 from kazoo.client import KazooClient
 from kazoo.protocol.connection import ConnectionHandler
+from packaging.requirements import Requirement
 
 import zkfence
 from tests.tools.proxy import Proxy
 from tests.tools.waiting import eventually
 from zkfence import FencedLock
-from zkfence._client._compat import KNOWN_VERSIONS, check_kazoo, incompatibilities
 from zkfence.testing import LocalEnsemble
 
 
-def test_installed_kazoo_is_compatible() -> None:
-    assert incompatibilities() == []
+@pytest.mark.parametrize(("version", "works"), [("2.10.0", False), ("2.11.3", True), ("2.12.0", False)])
+def test_only_the_required_kazoo_is_used(version, works):
+    [required] = [each for each in map(Requirement, requires("zkfence")) if each.name == "kazoo"]
+    assert required.specifier.contains(version) == works
+    program = f"import kazoo; kazoo.__version__ = {version!r}; from zkfence import FencedLock"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
+    assert (done.returncode == 0, "pip install 'kazoo>=2.11,<2.12'" in done.stderr) == (works, not works)
 
 
-def test_only_kazoo_2_11_is_listed_as_known_version() -> None:
-    assert KNOWN_VERSIONS == ("2.11",)
-
-
-@pytest.mark.parametrize("version", ["2.12.0", "2.1", "2.10.0", "2.110.0", "3.0"])
-def test_unknown_version_is_incompatible(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
-    monkeypatch.setattr(kazoo, "__version__", version)
-    assert incompatibilities() == [f"version {version} is not 2.11"]
-
-
-@pytest.mark.parametrize("version", ["2.11", "2.11.3"])
-def test_known_version_is_compatible(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
-    monkeypatch.setattr(kazoo, "__version__", version)
-    assert incompatibilities() == []
-
-
-def test_changed_kazoo_methods_are_reported_as_incompatibilities(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ConnectionHandler, "_read_socket", lambda self, timeout: None)
-    monkeypatch.delattr(ConnectionHandler, "_send_ping")
-    check_kazoo()
-    assert incompatibilities() == [
-        "ConnectionHandler._read_socket(read_timeout)",
-        "ConnectionHandler._send_ping(connect_timeout)",
-    ]
-
-
-@pytest.mark.parametrize("name", ["protocol.connection._CONNECTION_DROP", "client.KazooClient._call"])
-def test_missing_attribute_error_names_version_to_install(name):
-    program = f"import kazoo.client; del kazoo.{name}; from zkfence import FencedLock"
-    error = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60).stderr
-    assert name.rpartition(".")[2] in error.splitlines()[-1]
-    assert "pip install 'kazoo==2.11.*'" in error.splitlines()[-1]
-
-
-def test_kazoo_version_that_does_not_remove_fired_watches_is_rejected(monkeypatch):
-    monkeypatch.setattr(ConnectionHandler, "_read_watch_event", lambda self, buffer, offset: None)
-    with pytest.raises(ImportError, match="fired watches"):
-        check_kazoo()
-
-
-def test_locks_work_with_unknown_kazoo_version(monkeypatch, connect, zkfence_namespace):
-    monkeypatch.setattr(kazoo, "__version__", "2.12.0")
-    first, second = (FencedLock(connect(session_timeout=30), "a", namespace=zkfence_namespace) for _ in range(2))
-    assert not first._session.client._has_own_loop
-    tokens = []
-    for holder, rival in [(first, second), (second, first)] * 3:
-        with holder.acquire(timeout=20) as grant:
-            tokens.append(grant.token)
-            assert rival.try_acquire() is None
-    assert tokens == sorted(set(tokens))
+def test_kazoo_removes_a_fired_watch_before_its_callback_runs():
+    """Cache invalidation relies on this."""
+    client = KazooClient()
+    client._stopped.clear()
+    client._data_watchers["/"].add(lambda event: None)
+    deleted, connected = 2, 3
+    client._connection._read_watch_event(struct.pack("!iii", deleted, connected, 1) + b"/", 0)
+    assert not client._data_watchers.get("/")
 
 
 def test_reconnect_invalidates_cache_even_if_kazoo_keeps_watches(monkeypatch, connect, zkfence_ensemble):
