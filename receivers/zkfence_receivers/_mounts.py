@@ -8,6 +8,7 @@ import warnings
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
+from ._health import StoreReport
 from ._shared._settings_text import boolean
 from .words import UnsafeStore, UnverifiedStore
 
@@ -67,6 +68,17 @@ def check_file_system(path: str, durability: str, *, sqlite: bool, read_only: bo
     if hazard.on_open == "reject" and (sqlite or not read_only):  # read-only access cannot damage a file store
         raise UnsafeStore(path, f"{path} cannot be used safely: {hazard}")
     warnings.warn(f"{path} may be unsafe: {hazard}", UnverifiedStore, stacklevel=3)
+
+
+def inspect_file_system(report: StoreReport, path: str, durability: str, *, sqlite: bool) -> None:
+    """Unlike `check_file_system`, report every hazard as a problem."""
+    report.durability = "verified" if durability == "verify" else "asserted"
+    if kind := mount_of(path).kind:
+        report.facts["file system"] = kind
+    if durability == "verify" and (hazard := hazard_at(path, sqlite=sqlite)):
+        report.problems.append(str(hazard))
+    elif kind in OVERLAYS:
+        report.warnings.append("it is on a container's own file system, which others do not share. Use a volume")
 
 
 def is_read_only(path: str, requested: bool) -> bool:

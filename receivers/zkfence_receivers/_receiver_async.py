@@ -13,6 +13,7 @@ from typing import Final, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from . import _receiver as _blocking
+from ._health import RESOURCE, UNCLAIMED_READ, Durability, StoreReport, trial_requests
 from ._receiver import Reply, Request, Reset, check_payload, grantless_read, retry_warning, stamped_request
 from ._request_events import timed_request
 from ._shared import _listeners
@@ -51,6 +52,12 @@ class Receiver(ABC):
 
     async def aclose(self) -> None:  # noqa: B027  # overriding is optional
         """Close the connections and files that the receiver opened. A client that you passed in stays open."""
+
+    async def check(self) -> Durability:
+        """Check that workers can use the store safely. See `zkfence_receivers.Receiver.check`."""
+        report = StoreReport()
+        await self._run_check(report)
+        return report.conclude()
 
     async def claim(self, resource: str, grant: Claimant | Stamp) -> Handle:
         """Durably record the grant's token in the store, and return a handle for reading and writing.
@@ -112,6 +119,27 @@ class Receiver(ABC):
     async def put_reset(self, reset: Reset) -> None:
         """Store a reset. See `zkfence_receivers.Receiver.put_reset`."""
         raise ReceiverError(reset.resource, f"{type(self).__name__} cannot reset marks")
+
+    async def _run_check(self, report: StoreReport) -> None:
+        """Add the store's problems to ``report``. `_health` describes the steps."""
+        with report.inspecting():
+            await self._inspect_store(report)
+        if not report.problems:
+            with report.claiming():
+                await self._check_health()
+
+    async def _inspect_store(self, report: StoreReport) -> None:  # noqa: B027  # overriding is optional
+        """Set ``report.durability``, and add the problems of the settings and schema, or raise `UnsafeStore`."""
+
+    async def _check_health(self) -> None:
+        """Raise the error that a claim would raise. Listeners are not notified."""
+        await self._trial_claim(RESOURCE)
+
+    async def _trial_claim(self, resource: str, *, write: bool = False) -> None:
+        with suppress(StaleToken):  # a concurrent health check has just succeeded
+            for fields in trial_requests(resource, await self.mark(resource), write=write):
+                await self.perform(Request(*fields))
+        await self.perform(Request(*UNCLAIMED_READ))
 
     async def _perform_timed(self, request: Request) -> Reply:
         if not _listeners.listeners:
@@ -229,6 +257,9 @@ class ThreadedReceiver(Receiver):
 
     async def aclose(self) -> None:
         await _in_thread(self._receiver.close)
+
+    async def check(self) -> Durability:
+        return await _in_thread(self._receiver.check)
 
     async def mark(self, resource: str) -> Mark | None:
         return await _in_thread(self._receiver.mark, resource)

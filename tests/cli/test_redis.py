@@ -9,10 +9,10 @@ import pytest
 import redis
 
 from tests.receivers.redis.tools.documented import WORKER, make_worker
-from zkfence.cli._stores._store import masked
 from zkfence_receivers import RedisReceiver, StaleToken, Stamp, Token
 from zkfence_receivers._redis import _admin
 from zkfence_receivers._redis._library import LIBRARY, REVISION
+from zkfence_receivers._urls._parse import masked
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._wait import wait_until
 

@@ -203,8 +203,6 @@ def test_check_reports_full_disk_behind_gateway(tmp_path: Path, monkeypatch: pyt
 
 
 def test_concurrent_checks_succeed(server: LocalRedis) -> None:
-    from zkfence_receivers._health import check_health
-
     with server.client() as client, ThreadPoolExecutor(8) as pool:
-        list(pool.map(check_health, [RedisReceiver(client)] * 100))
+        list(pool.map(RedisReceiver.check, [RedisReceiver(client)] * 100))
         assert client.keys() == [b"zkfence:{zkfence-health}:mark"]

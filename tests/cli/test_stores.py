@@ -15,7 +15,7 @@ import pytest
 
 from tests.tools.postgres_url import postgres_url
 from tests.tools.tiers import slow
-from zkfence.cli._stores import STORES, AddressError, store_at
+from zkfence.cli._stores import AddressError, store_at
 from zkfence_receivers import (
     FileReceiver,
     MySQLReceiver,
@@ -52,7 +52,7 @@ class Case:
         return result.stdout
 
 
-@pytest.fixture(params=[*(name for name in STORES if name != "s3"), *slow("s3")])
+@pytest.fixture(params=["redis", "file", "postgres", "mysql", "sqlite", "objects", *slow("s3")])
 def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Case]:
     with ExitStack() as stack:
         match request.param:
@@ -109,8 +109,6 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                     f"gs://bucket/{prefix}?endpoint_url=http://127.0.0.1:{cloud.server_port}",
                     write_raw=lambda data: obstore.put(bucket, f"{prefix}/p", data),
                 )
-            case kind:
-                pytest.fail(f"{kind} is not tried here")
 
 
 def stamp(token: int) -> Stamp:
@@ -168,7 +166,7 @@ def test_store_type_is_inferred_from_address(
     monkeypatch.chdir(tmp_path)
     (tmp_path / "reports").mkdir()
     (tmp_path / "data").touch()
-    assert type(store_at(address)) is STORES[kind]
+    assert store_at(address).kind == kind
 
 
 @pytest.mark.parametrize("address", ["ftp://me:secret@host/", "host:6379", "/no/such/secret", "~nobody-secret/x", ""])

@@ -13,7 +13,7 @@ import redis
 import trustme
 from psycopg.conninfo import conninfo_to_dict
 
-from zkfence_receivers import MemoryReceiver, MySQLReceiver, StoreFailed, gateway, open_receiver
+from zkfence_receivers import MemoryReceiver, MySQLReceiver, StoreFailed, UnsafeStore, gateway, open_receiver
 from zkfence_receivers._shared._secrets import secret
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalRedisCluster, LocalRedisSentinel
@@ -83,11 +83,12 @@ def test_postgres_uses_rotated_password(zkfence_postgres: LocalPostgres, passwor
     url = "postgresql://renewed@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
     with zkfence_postgres.connect(autocommit=True) as admin:
         admin.execute("CREATE ROLE renewed LOGIN SUPERUSER PASSWORD 'second'")
-        with open_receiver(f"{url}?password_file={password}") as store:
+        with open_receiver(f"{url}?password_file={password}&schema=unused") as store:
             with pytest.raises(StoreFailed, match="password"):
                 store.check()
             password.write_text("second\n")
-            assert store.check()
+            with pytest.raises(UnsafeStore, match="no zkfence tables"):  # the login has succeeded
+                store.check()
         admin.execute("DROP ROLE renewed")
 
 
@@ -97,6 +98,7 @@ def test_mysql_uses_rotated_password(zkfence_mariadb: LocalMariaDB, password: Pa
         with pytest.raises(StoreFailed, match="denied"):
             store.check()
         password.write_text(zkfence_mariadb.password)
+        store.migrate()
         assert store.check()
 
 

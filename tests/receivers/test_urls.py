@@ -183,6 +183,7 @@ def test_postgres_accepts_sqlalchemy_urls(zkfence_postgres: LocalPostgres, drive
     address = "{user}:{password}@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
     for open_store in (open_receiver, zkfence_receivers.PostgresReceiver):
         with open_store(f"postgresql+{driver}://{address}{query}") as store:
+            store.migrate()
             assert store.check() == "verified"
 
 

@@ -49,7 +49,7 @@ def unprotect(store: StoreAdapter, table: Table, sql: Sql = False) -> None:
 
 
 def _apply(store: StoreAdapter, method: str, table: str, sql: bool, **options: Any) -> None:
-    if not store.protects:
+    if store.kind not in ("postgres", "mysql"):
         raise typer.BadParameter("only tables in PostgreSQL, MariaDB and MySQL can be protected")
     try:
         if sql:

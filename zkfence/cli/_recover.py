@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Final
 
 import typer
 
 from zkfence_receivers import FileReceiver, Mark, ReceiverError, ZkfenceError
-from zkfence_receivers._files._names import FileNames
 from zkfence_receivers._shared._escapes import escaped
 
 from .._admin._repair import read_namespace_id
@@ -78,7 +76,7 @@ def _adopt(receiver: FileReceiver, client: Client, namespace_id: str | None, res
             f"{resource!r} belongs to the lock {mark.lock!r} of another namespace. Pass its --zk and --namespace. For "
             "a lock on etcd, acquire it and call adopt()",
         )
-    path = Path(receiver._path, FileNames.of(resource).data)
+    path = receiver._path_of(resource)
     mode = path.stat().st_mode
     try:
         # If the lock no longer exists, as is usual with one lock per entity, temporary=True lets ZooKeeper remove its

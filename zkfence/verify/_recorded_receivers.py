@@ -9,6 +9,7 @@ from typing import Final
 
 from zkfence_receivers import Receiver, Reply, Request, Snapshot
 from zkfence_receivers import aio as receivers_aio
+from zkfence_receivers._health import Durability
 from zkfence_receivers.words import (
     Action,
     AlreadyApplied,
@@ -150,6 +151,9 @@ class RecordedReceiver(Receiver):
     def close(self) -> None:
         self._receiver.close()
 
+    def check(self) -> Durability:
+        return self._receiver.check()
+
     def perform(self, request: Request) -> Reply:
         with self._requests.recorded(request) as record_reply:
             reply = self._receiver.perform(request)
@@ -176,6 +180,9 @@ class RecordedAsyncReceiver(receivers_aio.Receiver):
 
     async def aclose(self) -> None:
         await self._receiver.aclose()
+
+    async def check(self) -> Durability:
+        return await self._receiver.check()
 
     async def perform(self, request: Request) -> Reply:
         with self._requests.recorded(request) as record_reply:

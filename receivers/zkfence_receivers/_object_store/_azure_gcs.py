@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
+from .._health import StoreReport
 from .._shared._durations import Duration
 from .._versions._receiver import RETENTION
 from ._backoff import Backoff
@@ -58,3 +59,6 @@ class ObjectStoreReceiver(BucketReceiver):
 
     def _objects(self, backoff: Backoff) -> Objects:
         return self._objects_class(self._store, backoff)
+
+    def _describe_store(self, report: StoreReport) -> None:
+        report.hints.append(f"lifecycle rules are not checked: no rule may delete or archive {self._prefix}/.zkfence/")

@@ -14,7 +14,7 @@
 - ``_protected_tables``: creates, removes and lists the triggers of protected tables.
 - ``_floors``, ``_retirement``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.
-- ``_health``: the health check's trial commit.
+- ``_health``: the health check.
 - ``_errors``: translates psycopg errors.
 - ``_outbox``: the outbox's SQL dialect.
 """

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, TypeVar, overload
 
 import psycopg
 
+from .._health import Durability, StoreReport
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver
 from .._shared._durations import Duration
@@ -18,7 +19,7 @@ from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import AsyncSqlAlchemySession, Joined, async_orm_block, orm_write_guard, watch_orms
 from ..words import Action, Claimant, Mark, ReceiverError, Stamp, Stamps, Token, check_name
-from . import _protected_tables
+from . import _health, _protected_tables
 from ._connections import limit_of
 from ._connections_async import BorrowedConnection, DatabaseArg, connections_of, drive, run_to_completion
 from ._drivers import is_lost, status_of
@@ -26,7 +27,7 @@ from ._orm_connection_async import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._schema import Tables
 from ._sessions import block_mode
-from ._settings import Durability, PostgresSettings
+from ._settings import PostgresSettings
 from ._steps import AsyncConnection, Steps
 from ._transaction import PostgresBlock, cancel_statement, close_block, explain_error, open_block
 
@@ -97,11 +98,6 @@ class PostgresReceiver(Receiver):
         """See `zkfence_receivers.PostgresReceiver.unprotect`."""
         await self._run(_protected_tables.alter(self._protocol, self.unprotect_sql(table)))
 
-    async def check(self) -> Durability:
-        """See `zkfence_receivers.PostgresReceiver.check`."""
-        await self._run(self._protocol.check())
-        return self.durability
-
     async def claim(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
         return PostgresHandle(self, resource, await self._claim_or_adopt(Action.CLAIM, resource, grant))
 
@@ -154,6 +150,14 @@ class PostgresReceiver(Receiver):
 
     async def _floors(self) -> dict[str, Token]:
         return await self._run(self._protocol.floors())
+
+    async def _inspect_store(self, report: StoreReport) -> None:
+        await self._run(self._protocol.check())
+        await self._run(_health.inspect(self._protocol, report))
+
+    async def _check_health(self) -> None:
+        for steps in _health.trials(self._protocol):
+            await self._run(steps)
 
     async def _run(self, steps: Steps[T], *locks: str) -> T:
         async with self._limit.async_slot(locks):

@@ -68,8 +68,8 @@ class ProtectedTable:
     """A table whose triggers check that writes are fenced. ``resource`` is the template for its rows' resource names.
 
     If ``audit`` is true, unfenced writes are recorded instead of rejected. ``problem`` is set if the protection is
-    broken, which makes ``zkfence check`` fail. ``warning`` describes a smaller gap, such as an unchecked TRUNCATE. A
-    warning does not fail ``zkfence check``, which deployments may use as a readiness probe.
+    broken, which fails the health check. ``warning`` describes a smaller gap, such as an unchecked TRUNCATE. A
+    warning does not fail that check, which deployments may use as a readiness probe.
     """
 
     table: str

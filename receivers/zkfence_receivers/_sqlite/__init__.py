@@ -8,6 +8,7 @@
 - ``_authorizer``: prevents the user's SQL from ending the transaction.
 - ``_lock_holder``: finds the process that holds the write lock.
 - ``_floors``: floors, and the retirement of marks.
+- ``_health``: the health check's facts and warnings.
 - ``_errors``: translates SQLite errors.
 - ``_outbox``: the outbox's table and SQL dialect.
 """

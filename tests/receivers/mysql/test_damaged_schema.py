@@ -6,7 +6,6 @@ import pytest
 from tests.cli.tools.receiver_command import run as run_command
 from tests.tools.tiers import slow
 from zkfence_receivers import StaleToken, StoreFailed, UnsafeStore
-from zkfence_receivers._health import check_health
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import add
@@ -47,7 +46,7 @@ def test_migrate_rejects_load_that_stopped_before_the_marks(bench, store, stop, 
         with pytest.raises(StoreFailed, match="a load stopped"):
             bench.open().migrate(routines=routines)
     with pytest.raises(StoreFailed, match="load"):
-        check_health(bench.open())
+        bench.open().check()
 
 
 def test_migrate_does_not_replace_dropped_marks(bench):
@@ -95,7 +94,7 @@ def test_check_rejects_engine_without_transactions(bench, store, table):
     result = run_command("check", bench.url())
     assert (result.status, f"zkfence_{table}" in result.stdout + result.stderr) == (1, True)
     bench.sql(f"ALTER TABLE zkfence_{table} ENGINE = InnoDB")
-    check_health(store)
+    store.check()
 
 
 def test_check_rejects_versioned_marks(bench, store):
@@ -103,9 +102,9 @@ def test_check_rejects_versioned_marks(bench, store):
         pytest.skip("only MariaDB has system versioning")
     bench.sql("ALTER TABLE zkfence_resources ADD SYSTEM VERSIONING")
     with pytest.raises(StoreFailed, match="DROP SYSTEM VERSIONING"):
-        check_health(store)
+        store.check()
     bench.sql("ALTER TABLE zkfence_resources DROP SYSTEM VERSIONING")
-    check_health(store)
+    store.check()
 
 
 def test_marks_without_primary_key_admit_nobody(bench, store):
@@ -114,7 +113,7 @@ def test_marks_without_primary_key_admit_nobody(bench, store):
     bench.sql("ALTER TABLE zkfence_resources DROP PRIMARY KEY")
     with pytest.raises(UnsafeStore, match="ADD PRIMARY KEY"), bench.open().transaction("r", Grant(7)):
         pass
-    for operation in lambda: store.claim("new", Grant(7)), lambda: check_health(store):
+    for operation in lambda: store.claim("new", Grant(7)), store.check:
         with pytest.raises(UnsafeStore, match="ADD PRIMARY KEY"):
             operation()
     bench.sql("START TRANSACTION")
@@ -122,7 +121,7 @@ def test_marks_without_primary_key_admit_nobody(bench, store):
         fence(bench.connection, "new", 7)
     bench.sql("ROLLBACK")
     bench.sql("ALTER TABLE zkfence_resources ADD PRIMARY KEY (resource)")
-    check_health(store)
+    store.check()
     with pytest.raises(StaleToken), store.transaction("r", Grant(7)):
         pass
 
@@ -130,7 +129,7 @@ def test_marks_without_primary_key_admit_nobody(bench, store):
 def test_migrate_rejects_triggers_that_stayed_on_renamed_marks(bench, store):
     bench.sql("CREATE TABLE rebuilt LIKE zkfence_resources")
     bench.sql("RENAME TABLE zkfence_resources TO previous, rebuilt TO zkfence_resources")
-    for operation in lambda: store.migrate(routines=True), lambda: check_health(store):
+    for operation in lambda: store.migrate(routines=True), store.check:
         with pytest.raises(StoreFailed, match="still on the table previous"):
             operation()
     bench.sql("DROP TABLE previous")

@@ -7,11 +7,11 @@ import pytest
 from tests.cli.tools.receiver_command import run as run_command
 from tests.tools.tiers import slow
 from zkfence_receivers import StoreFailed
-from zkfence_receivers._health import check_health
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import add
 from .tools.guard import account, rejected
+from .tools.routines import outdated_routines
 
 DDL = "CREATE, ALTER, DROP, CREATE ROUTINE, ALTER ROUTINE, EXECUTE, TRIGGER"
 DML = "SELECT, INSERT, UPDATE"
@@ -100,7 +100,7 @@ def test_role_may_provide_what_only_the_upgrade_needs(bench, store, admin_with):
     outdate(bench)
     admin.migrate(routines=True)
     admin.protect("numbers", resource="r-{n}")
-    assert store._outdated_routines() == []
+    assert outdated_routines(store) == []
     assert_writes(bench, store)
 
 
@@ -138,4 +138,4 @@ def test_check_fails_if_only_the_guard_cannot_run(bench, store, admin_with):
     admin.migrate(routines=True)
     bench.sql(f"REVOKE ALL PRIVILEGES, GRANT OPTION FROM {bench.database}@'127.0.0.1'")
     with pytest.raises(StoreFailed, match="definer"):
-        check_health(store)
+        store.check()

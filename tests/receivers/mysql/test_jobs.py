@@ -242,7 +242,7 @@ def test_partial_commit_then_disconnect_raises_transaction_ended(bench):
 
 def test_lost_commit_on_different_server_raises_outcome_unknown(bench):
     store = bench.open()
-    store.check()
+    store._check_settings()
     store._requests._settings.server = "another-server"
     with Proxy(bench.server.port) as proxy:
         engine = engine_of(bench, proxy.port)

@@ -8,7 +8,6 @@ import pytest
 
 from tests.tools.waiting import eventually
 from zkfence_receivers import StaleToken, StoreFailed, Token
-from zkfence_receivers._health import check_health
 from zkfence_receivers._sql._protection import ProtectedTable
 from zkfence_receivers.conformance._grant import stamp
 from zkfence_receivers.testing import LocalMariaDB
@@ -87,14 +86,14 @@ def test_data_only_dump_loads_after_migrate_and_check(bench, store):
     with job(store, 5):
         pass
     assert retire(store, 7) == 1
-    check_health(store)
+    store.check()
     dump = client(bench, "--no-create-info", "--skip-triggers", "--single-transaction", program="mysqldump")
     if dump.returncode and not bench.is_mariadb:
         pytest.skip("this mysqldump cannot read MySQL")
     with contextlib.closing(Bench(bench.server)) as copy:
         moved = copy.open()
         moved.migrate(routines=True)
-        check_health(moved)
+        moved.check()
         copy.sql("INSERT INTO zkfence_resources (resource) VALUES ('zkfence-health')")  # as the check of 0.3.0 does
         copy.sql("DELETE FROM zkfence_resources WHERE resource = 'zkfence-health'")
         assert not [table for (table,) in copy.sql("SHOW TABLES") if copy.sql(f"SELECT * FROM {table}")]
@@ -124,12 +123,12 @@ def test_floor_applies_to_older_client_without_foreign_key_checks(bench, store):
 
 def test_check_fails_if_floors_have_lost_their_triggers(bench, store):
     raise_floor(store, 2**63 - 1)
-    check_health(store)
+    store.check()
     bench.sql("DROP TRIGGER zkfence_floor_update")
     with pytest.raises(StoreFailed, match="lost their triggers"):
-        check_health(store)
+        store.check()
     store.migrate(routines=True)
-    check_health(store)
+    store.check()
     assert bench.sql("SELECT * FROM zkfence_resources") == ()
 
 

@@ -20,6 +20,7 @@ from zkfence_receivers.conformance import Grant
 from zkfence_receivers.conformance._grant import stamp
 
 from .tools.guard import account, fence, rejected, run
+from .tools.routines import outdated_routines
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +60,7 @@ def interrupted_steps(store, monkeypatch):
         return cursor
 
     def steps():
-        while store._outdated_routines():
+        while outdated_routines(store):
             with contextlib.suppress(InterruptedError):
                 store.migrate(routines=True)
             yield
@@ -126,7 +127,7 @@ def test_upgrade_under_load_keeps_grants_and_loses_no_write(bench, store):
         finally:
             stop.set()
         caller.result()
-        assert (grants(bench), store._outdated_routines(), bench.numbers) == (before, [], [len(committed)])
+        assert (grants(bench), outdated_routines(store), bench.numbers) == (before, [], [len(committed)])
 
 
 def test_upgrade_waits_for_another_that_has_dropped_a_routine(bench, store, monkeypatch):
@@ -199,7 +200,7 @@ def test_upgrade_gives_way_to_blocks_that_wait_for_each_other(bench, store):
             pool.submit(job, "other").result()
             run(connection, UPDATE)
         upgrade.result()
-    assert (store._outdated_routines(), bench.numbers) == ([], [1])
+    assert (outdated_routines(store), bench.numbers) == ([], [1])
 
 
 def test_current_schema_is_migrated_without_waiting_for_blocks(bench, store):
@@ -220,7 +221,7 @@ def test_owner_who_cannot_copy_grants_is_warned(bench, store):
     ):
         with pytest.warns(UserWarning, match="mysql.procs_priv"):
             owner.migrate(routines=True)
-        assert "zkfence_fence" in store._outdated_routines()
+        assert "zkfence_fence" in outdated_routines(store)
         with rejected():
             bench.sql(UPDATE)
 

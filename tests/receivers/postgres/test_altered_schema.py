@@ -8,7 +8,6 @@ import psycopg
 import pytest
 
 from zkfence_receivers import PostgresReceiver, ReceiverError, StaleToken, StoreFailed, UnsafeStore
-from zkfence_receivers._health import check_health
 
 from .test_moves import add_rows_of_earlier_release, assert_rejects_stale_stamps, check, fill
 from .tools.bench import Bench
@@ -36,7 +35,7 @@ def test_migration_does_not_replace_renamed_schema(bench: Bench, keep_name: bool
         if keep_name:
             with PostgresReceiver(bench.server.dsn, schema=moved) as renamed:
                 renamed.migrate()
-                check_health(renamed)
+                renamed.check()
                 assert_rejects_stale_stamps(renamed)
     finally:
         bench.sql(f"ALTER SCHEMA {moved} RENAME TO {{}}")
@@ -86,12 +85,12 @@ def test_unsafe_table_is_rejected_with_its_repair(bench: Bench, table: str, chan
     store = bench.open()
     fill(store)
     bench.sql(f"ALTER TABLE {{}}.{table} {change.format(table)}")
-    for operation in store.migrate, lambda: check_health(store), lambda: store._check_retirement(all_upgraded=False):
+    for operation in store.migrate, store.check, lambda: store._check_retirement(all_upgraded=False):
         with pytest.raises(ReceiverError, match=f"{table} {problem}") as raised:
             operation()
     bench.connection.execute(re.search("ALTER TABLE .*", str(raised.value))[0])
     store.migrate()
-    check_health(store)
+    store.check()
     assert_rejects_stale_stamps(store)
 
 
@@ -113,7 +112,7 @@ def assert_creates_no_mark(bench: Bench, store: PostgresReceiver, resource: str,
     with rejected("ZK012", match=message):
         fence(bench, resource, stamp(token))
     with pytest.raises(UnsafeStore, match=message):
-        check_health(store)
+        store.check()
     assert store.mark(resource) is None
 
 
@@ -144,7 +143,7 @@ def test_no_mark_is_created_until_triggers_are_restored(bench: Bench, change: st
         pass
     store.migrate()
     bench.sql("ALTER TABLE {}.marks ENABLE TRIGGER ALL")
-    check_health(store)
+    store.check()
     assert_rejects_stale_stamps(store)
 
 
@@ -165,7 +164,7 @@ def test_change_of_triggers_that_was_rolled_back_has_no_effect(bench: Bench) -> 
         bench.sql("ALTER TABLE {}.marks DISABLE TRIGGER ALL")
     fill(store)
     fence(bench, "new", stamp(7))
-    check_health(store)
+    store.check()
     assert_rejects_stale_stamps(store)
 
 
@@ -195,7 +194,7 @@ def test_operator_can_accept_loss_of_marks(bench: Bench) -> None:
         store.migrate()
     bench.connection.execute(re.search("DROP FUNCTION .* CASCADE", str(raised.value))[0])
     store.migrate()
-    check_health(store)
+    store.check()
     with pytest.raises(StaleToken):
         store.claim("retired", stamp(3))
 
@@ -234,6 +233,6 @@ def test_row_level_security_cannot_hide_floors(bench: Bench) -> None:
         with pytest.raises(ReceiverError, match="row-level security"), store.transaction("retired", stamp(3)):
             pass
         with pytest.raises(ReceiverError, match="row-level security"):
-            check_health(store)
+            store.check()
     finally:
         bench.sql(f"DROP OWNED BY {owner} CASCADE; DROP ROLE {owner}")

@@ -9,7 +9,6 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from tests.tools.lossy_proxy import Proxy
 from tests.tools.tiers import slow
 from zkfence_receivers import Outbox, OutcomeUnknown, StoreFailed, Token, UnsafeStore
-from zkfence_receivers._health import check_health
 
 from .tools.bench import LOCK, Grant
 from .tools.clients import add, done, each_client, entered, opened
@@ -95,7 +94,7 @@ def test_freeze_stops_handles_and_maintenance(bench, freeze):
         lambda: store._raise_floor(LOCK, Token(6), all_upgraded=True),
         lambda: list(store._retire(LOCK)),
         lambda: Outbox(store).relay([], print),
-        lambda: check_health(store),
+        store.check,
     ):
         with pytest.raises((UnsafeStore, StoreFailed), match="read-only"):
             change()

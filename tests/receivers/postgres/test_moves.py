@@ -13,7 +13,6 @@ from tests.cli.tools.receiver_command import run
 from tests.tools.postgres_url import postgres_url
 from tests.tools.waiting import eventually
 from zkfence_receivers import PostgresReceiver, StaleToken, StoreFailed, Token
-from zkfence_receivers._health import check_health, trial_claim
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.bench import LOCK, Bench
@@ -43,7 +42,7 @@ def assert_rejects_stale_stamps(store: PostgresReceiver) -> None:
 
 def add_rows_of_earlier_release(bench: Bench) -> None:
     bench.sql("INSERT INTO {}.floors VALUES ('', 0) ON CONFLICT DO NOTHING")
-    trial_claim(bench.open())
+    bench.open()._trial_claim("zkfence-health")
 
 
 @pytest.mark.parametrize("old_target", [False, pytest.param(True, marks=pytest.mark.slow)])
@@ -51,14 +50,14 @@ def test_data_only_dump_loads_after_migrate_and_check(bench: Bench, old_target: 
     store = bench.open()
     add_rows_of_earlier_release(bench)
     fill(store)
-    check_health(store)
+    store.check()
     dump = run_tool("pg_dump", "--data-only", "--disable-triggers", "--schema", bench.schema, bench.server.dsn).stdout
     bench.sql("DROP SCHEMA {} CASCADE; CREATE SCHEMA {}; CREATE TABLE {}.rows (n integer)")
     if old_target:
         store.migrate()
         add_rows_of_earlier_release(bench)
     store.migrate()
-    check_health(store)
+    store.check()
     loaded = run_tool("psql", "--no-psqlrc", bench.server.dsn, script=dump)
     assert (loaded.returncode, loaded.stderr) == (0, "")
     assert_rejects_stale_stamps(store)
@@ -73,7 +72,7 @@ def test_subscription_copies_marks_and_floors() -> None:
             target.autocommit = True
             for store in old, new:
                 store.migrate()
-                check_health(store)
+                store.check()
             fill(old)
             source.execute("CREATE PUBLICATION move FOR ALL TABLES")
             source.execute("SELECT pg_create_logical_replication_slot('move', 'pgoutput')")
@@ -83,7 +82,7 @@ def test_subscription_copies_marks_and_floors() -> None:
             eventually(lambda: not target.execute(copying).rowcount, "every table is copied")
             for store in old, new:  # neither may conflict with the stream
                 store.migrate()
-                check_health(store)
+                store.check()
             old._raise_floor(LOCK, Token(6), all_upgraded=False)
             eventually(lambda: new._floors() == {LOCK: 6}, "the new floor arrives")
             assert_rejects_stale_stamps(new)
@@ -151,13 +150,13 @@ def test_health_check_waits_for_synchronous_standby() -> None:
 
         def is_blocked() -> bool:
             if checks[-1].done():  # the setting takes effect asynchronously
-                checks.append(executor.submit(check_health, store))
+                checks.append(executor.submit(store.check))
             return bool(admin.execute("SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'").rowcount)
 
         store.migrate()
         with ThreadPoolExecutor(1) as executor:
             require_standby("absent")
-            checks = [executor.submit(check_health, store)]
+            checks = [executor.submit(store.check)]
             try:
                 eventually(is_blocked, "the check waits, as a claim would")
             finally:

@@ -9,7 +9,6 @@ import pytest
 from tests.tools.postgres_standby import PostgresStandby
 from tests.tools.proxy import PlainLink, Proxy
 from zkfence_receivers import UnsafeStore
-from zkfence_receivers._health import check_health
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.bench import Bench, Grant
@@ -78,10 +77,10 @@ async def test_read_never_returns_value_of_standby(bench, standby, kind, obeys_h
 
 
 def test_health_check_detects_proxy_that_reads_from_standby(bench, standby):
-    check_health(bench.open())
+    bench.open().check()
     splitter = Splitter(bench.server.port, standby.port, obeys_hint=True)
     with splitter as proxy, pytest.raises(UnsafeStore, match="Pgpool-II"):
-        check_health(bench.open(proxy.dsn))
+        bench.open(proxy.dsn).check()
 
 
 @pytest.mark.slow

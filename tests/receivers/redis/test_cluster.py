@@ -18,7 +18,6 @@ from redis.crc import key_slot
 from redis.retry import Retry
 
 from zkfence_receivers import ReceiverError, RedisReceiver, StaleToken, StoreFailed, UnsafeStore, aio
-from zkfence_receivers._health import check_health
 from zkfence_receivers._redis import _connections
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster, LocalRedisSentinel
@@ -77,7 +76,7 @@ def test_checks_fail_if_cluster_holds_floors(cluster: LocalRedisCluster, client:
             await aio.RedisReceiver(connection, prefix=prefix).check()
 
     store = RedisReceiver(client, prefix=prefix, durability="asserted")
-    checks = [store.check, lambda: check_health(store), lambda: asyncio.run(check_async())]
+    checks = [store.check, store._check_health, lambda: asyncio.run(check_async())]
     client.set(f"{prefix}:{{}}:floors", '{"ns/order-": "8"}')
     for check in checks:
         with pytest.raises(UnsafeStore, match="accepts stale writes"):

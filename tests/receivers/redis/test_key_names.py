@@ -23,7 +23,7 @@ def client(server):
 
 
 def upgrade(client):
-    RedisReceiver(client).check()
+    RedisReceiver(client)._check_settings()
 
 
 def stamp(token):

@@ -49,7 +49,7 @@ def test_async_receiver_warns(server):
 
 @pytest.mark.parametrize("options", [{"replicas": 1}, {"durability": "asserted"}])
 def test_no_warning_if_replicas_is_set_or_durability_is_asserted(client, options):
-    RedisReceiver(client, **options).check()
+    RedisReceiver(client, **options)._check_settings()
 
 
 def test_both_check_commands_warn(server):

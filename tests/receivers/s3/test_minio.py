@@ -63,7 +63,7 @@ class TestCluster:
 
         cluster.client.meta.events.register("before-send.s3.ListObjectsV2", send_anonymously)
         with pytest.warns(UnverifiedStore, match="this MinIO"):
-            assert cluster.receiver().check() == "unverified"
+            cluster.receiver()._check_settings()
 
     @pytest.mark.parametrize("shown", ["the lifecycle rules", "this MinIO"])
     def test_filter_for_one_warning_does_not_hide_the_other(self, cluster, shown):

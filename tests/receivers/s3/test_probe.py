@@ -62,7 +62,7 @@ def test_store_with_conditional_writes_is_verified(request: pytest.FixtureReques
         assert store.durability == "unverified"
         store.claim("r", stamp(7))
         assert store.durability == store.check() == "verified"
-        assert bucket.listed() == [".zkfence/r/pointer.json"]
+        assert bucket.listed() == [".zkfence/r/pointer.json", ".zkfence/zkfence-health/pointer.json"]
 
 
 def test_probe_runs_once_and_is_skipped_if_asserted(moto: Bucket, wire: Wire) -> None:

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
 from zkfence_receivers import FileReceiver, Receiver, StoreFailed
+from zkfence_receivers._urls._parse import masked
 
-from .._stores._store import masked
 from ._interruption import DemoFailed
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ class DemoRedisStore(DemoStore):
 
     def check(self) -> None:
         """Raise `UnsafeStore` if the server may lose acknowledged writes, or `StoreFailed` if it is unreachable."""
-        self._receiver.check()
+        self._receiver._check_settings()
 
     def peek(self, resource: str) -> bytes | None:
         with _translate_errors(resource):
