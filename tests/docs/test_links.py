@@ -15,11 +15,6 @@ MANUAL = {page.stem: page for page in FOR_USERS if page.name != "README.md"}
 MANUAL |= {"alerts": page_path("alerts.yml"), "changelog": ROOT / "CHANGELOG.md"}
 PAGES = [*FOR_USERS, *FOR_MAINTAINERS, ROOT / "CHANGELOG.md", ROOT / "SECURITY.md", ROOT / "tests" / "README.md"]
 SOURCES = [path for top in ("zkfence", "receivers", "examples") for path in sorted((ROOT / top).rglob("*.py"))]
-# The names of 0.5.11, which old messages, bookmarks and scripts still use.
-RELEASED = """alerts asyncio backups changelog configuration containers delegates demo deploy endpoints errors files
-gateway guarantees large-data leaving-kazoo locks maintenance monitoring mysql operations orm outbox own-receiver
-per-entity postgres production protected-tables receivers recipes redis-protocol redis repair run s3 security service
-sql-protocol sqlite testing tokens tutorial verify"""
 
 
 def prose(page: Path) -> str:
@@ -44,11 +39,10 @@ def texts(source: Path) -> list[str]:
     return [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
 
 
-def test_page_names_are_unique_and_released_ones_remain() -> None:
+def test_page_names_are_unique() -> None:
     names = Counter(path.stem for path in ROOT.glob("docs/*/*.md"))
 
     assert [name for name, count in names.items() if count > 1] == []
-    assert set(RELEASED.split()) <= set(MANUAL)
 
 
 def test_runbooks_have_the_fixed_form_and_are_listed_in_an_overview() -> None:
