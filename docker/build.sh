@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the images and prints their IDs. Works without a registry or package index; if both are reachable,
-# `docker compose up` builds the images automatically.
+# Builds the images and prints their IDs. Works without a registry, and containers need no package index; if they
+# can reach both, `docker compose up` builds the images automatically.
 #
 #     build.sh [zookeeper] [zookeeper-3.8] [redis] [postgres] [worker] [prometheus]
 #
@@ -41,6 +41,9 @@ for wanted; do
             rm -rf build/wheels
             .venv/bin/python -m pip --disable-pip-version-check download --quiet --no-index --find-links .venv/wheelhouse \
                 --no-build-isolation --dest build/wheels '.[redis,postgres,metrics]' hatchling hatch-fancy-pypi-readme >&2
+            # msgpack is compiled, so the image's Python needs another wheel than the one in .venv.
+            .venv/bin/python -m pip --disable-pip-version-check download --quiet --dest build/wheels \
+                --python-version 3.13 --only-binary :all: "$(grep -o '^msgpack==[^ ]*' constraints.txt)" >&2
             build worker . --file docker/worker/Dockerfile \
                 --build-arg PIP_NO_INDEX=1 --build-arg PIP_FIND_LINKS=/tmp/clone/build/wheels
             ;;

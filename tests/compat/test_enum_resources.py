@@ -6,7 +6,7 @@ from enum import Enum
 
 import pytest
 
-from zkfence_receivers import MySQLReceiver, Stamp, TransactionEnded
+from zkfence_receivers import MySQLReceiver, OutcomeUnknown, Stamp
 
 from .tools import places
 from .tools.baselines import environment_for
@@ -37,7 +37,7 @@ def test_old_claim_waits_for_a_new_mysql_block_that_ended_its_transaction(old_so
     with MySQLReceiver(place.url, idle_timeout=60, lock_timeout=70) as store:
         store.migrate()
         block = store.transaction(Name.RESOURCE, Stamp(7))
-        with pytest.raises(TransactionEnded), block as connection:  # noqa: PT012  # raised when the block exits
+        with pytest.raises(OutcomeUnknown), block as connection:  # noqa: PT012  # raised when the block exits
             connection.cursor().execute("COMMIT AND CHAIN")
             during_block = old_claim()
     assert (during_block, old_claim()) == ("busy", "claimed")

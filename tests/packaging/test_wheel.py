@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ..tools.pages import FOR_USERS, blocks, page_path
-from .conftest import ROOT, Environment
+from .conftest import ROOT, Environment, install
 
 
 @pytest.mark.parametrize(
@@ -95,6 +95,18 @@ def test_redis_receiver_import_error_names_extra(bare: Environment) -> None:
     assert imported.returncode == 1
     assert "ImportError" in imported.stderr
     assert "zkfence[redis]" in imported.stderr
+
+
+def test_redis_extra_runs_a_pipeline(wheel, tmp_path_factory, zkfence_redis):
+    program = """if True:
+        import sys
+        from zkfence_receivers import Stamp, open_receiver
+
+        with open_receiver(sys.argv[1]) as store, store.claim("r", Stamp(7)).pipeline() as pipe:
+            pipe.set("n", 1).incr("n")
+        print(pipe.results)"""
+    ran = install(f"{wheel}[redis]", tmp_path_factory).run("python", "-c", program, zkfence_redis.url)
+    assert ran.stdout == "[True, 2]\n", ran.stderr
 
 
 def test_cli_error_names_missing_extra(bare: Environment) -> None:

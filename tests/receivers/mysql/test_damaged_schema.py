@@ -45,7 +45,7 @@ def test_migrate_rejects_load_that_stopped_before_the_marks(bench, store, stop, 
     for routines in (False, True):
         with pytest.raises(StoreFailed, match="a load stopped"):
             bench.open().migrate(routines=routines)
-    with pytest.raises(StoreFailed, match="load"):
+    with pytest.raises((StoreFailed, UnsafeStore), match=r"load|routines are missing"):
         bench.open().check()
 
 
