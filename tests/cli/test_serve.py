@@ -177,6 +177,14 @@ def test_connections_use_tcp_nodelay() -> None:
 
 
 @pytest.mark.slow
+def test_installed_httptools_is_not_used(files, tmp_path):
+    """uvicorn prefers that parser, which buffers headers of any size. This stand-in cannot parse a request."""
+    (tmp_path / "httptools.py").write_text("class HttpRequestParser: ...")
+    with serving(*files, PYTHONPATH=str(tmp_path)) as (url, _), HttpReceiver(url) as receiver:
+        assert receiver.mark("r") is None
+
+
+@pytest.mark.slow
 def test_max_bytes_limits_payload_size(files: list[str]) -> None:
     with serving(*files, "--max-bytes", "10") as (url, _), HttpReceiver(url) as receiver:
         handle = receiver.claim("r", Grant(7))

@@ -127,7 +127,7 @@ def test_check_reports_proxy_that_drops_connections() -> None:
 
 @pytest.mark.slow
 def test_gateway_is_unhealthy_while_redis_is_replica(server: LocalRedis, closed_address: str) -> None:
-    with server.client() as client, serving(gateway(RedisReceiver(client))) as url:
+    with server.client() as client, serving(gateway(RedisReceiver(client), key=False)) as url:
         assert run("check", url).status == 0
         client.replicaof(*closed_address.split(":"))
         eventually(lambda: urllib3.request("GET", f"{url}/health", retries=False).status == 503, "it is unhealthy")
@@ -144,7 +144,7 @@ def test_check_reports_gateway_key_tls_and_zookeeper_errors() -> None:
         assert run("check", url, ZKFENCE_GATEWAY_KEY="k").status == 0
         assert "key is missing" in failure("check", url)
         assert "TLS" in failure("check", url.replace("http:", "https:"))
-    with serving(gateway(MemoryReceiver(), is_current=unreachable)) as url:
+    with serving(gateway(MemoryReceiver(), is_current=unreachable, key=False)) as url:
         assert "ZooKeeper is down" in failure("check", url)
 
 
@@ -196,7 +196,7 @@ def test_check_reports_full_disk_behind_gateway(tmp_path: Path, monkeypatch: pyt
     def full(_: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    with FileReceiver(tmp_path) as store, serving(gateway(store)) as url:
+    with FileReceiver(tmp_path) as store, serving(gateway(store, key=False)) as url:
         assert run("check", str(tmp_path)).status == 0
         monkeypatch.setattr("os.fsync", full)
         assert "No space left" in failure("check", url)

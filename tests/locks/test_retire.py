@@ -369,7 +369,11 @@ def test_bad_arguments_change_nothing(shop, tmp_path):
 def test_stale_token_error_from_gateway_includes_floor(shop):
     stale = shop.finish("order-1")
     floor = shop.retire().floor
-    with serving(gateway(shop.store)) as url, HttpReceiver(url) as remote, pytest.raises(StaleToken) as caught:
+    with (
+        serving(gateway(shop.store, key=False)) as url,
+        HttpReceiver(url) as remote,
+        pytest.raises(StaleToken) as caught,
+    ):
         remote.claim("order-1", stale)
     assert (caught.value.mark, caught.value.floor) == (None, floor)
 

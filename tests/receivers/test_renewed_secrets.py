@@ -136,7 +136,7 @@ def test_gateway_client_uses_renewed_certificates(tmp_path: Path) -> None:
     other_authority.issue_cert("worker").private_key_and_cert_chain_pem.write_to_path(client)
     tls = {"ssl_certfile": server, "ssl_ca_certs": ca, "ssl_cert_reqs": ssl.CERT_REQUIRED}
     with (
-        serving(gateway(MemoryReceiver()), **tls) as url,
+        serving(gateway(MemoryReceiver(), key=False), **tls) as url,
         open_receiver(f"{url}?ssl_ca={trusted}&ssl_cert={client}") as store,
     ):
         with pytest.raises(StoreFailed, match="CERTIFICATE_VERIFY_FAILED"):

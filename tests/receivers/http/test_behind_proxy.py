@@ -63,7 +63,7 @@ def store() -> MemoryReceiver:
 
 @pytest.fixture
 def proxy(store: MemoryReceiver) -> Iterator[ReverseProxy]:
-    with serving(gateway(store)) as url:
+    with serving(gateway(store, key=False)) as url:
         yield ReverseProxy(url)
 
 

@@ -68,7 +68,7 @@ def test_rejected_upload_is_not_reset(url: str, status: int, request_line: str, 
 def test_upload_above_the_connection_limit_is_not_reset() -> None:
     limiter = ConnectionLimiter(files=0)
     limiter._connections["a busy one"] = None
-    with serving(limiter.wrap_application(gateway(MemoryReceiver()))) as url:
+    with serving(limiter.wrap_application(gateway(MemoryReceiver(), key=False))) as url:
         for _ in range(2):
             with rejected(url, 503, "POST /data?resource=r", TOKEN) as client:
                 client.sendall(bytes(LARGE))

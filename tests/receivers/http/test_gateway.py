@@ -74,7 +74,7 @@ def store() -> MemoryReceiver:
 
 @pytest.fixture
 def send(store: MemoryReceiver) -> Iterator[Send]:
-    with serving(gateway(store, max_bytes=1000)) as url:
+    with serving(gateway(store, max_bytes=1000, key=False)) as url:
         yield sender(url)
 
 
@@ -159,7 +159,10 @@ def test_invalid_request_changes_nothing(
 def test_put_without_content_length_returns_411(send: Send, store: MemoryReceiver) -> None:
     """``curl -X PUT`` sends such a request if the data argument is omitted."""
     assert send("GET", "/health").status == 204
-    with serving(gateway(store)) as url, socket.create_connection(("127.0.0.1", urlsplit(url).port or 0)) as client:
+    with (
+        serving(gateway(store, key=False)) as url,
+        socket.create_connection(("127.0.0.1", urlsplit(url).port or 0)) as client,
+    ):
         client.sendall(b"PUT /data?resource=r HTTP/1.1\r\nHost: x\r\nFencing-Token: 7\r\n\r\n")
         assert client.recv(1000).startswith(b"HTTP/1.1 411 ")
     assert store.mark("r") is None
@@ -215,7 +218,7 @@ def test_truncated_upload_is_not_written(store: MemoryReceiver, length: str) -> 
             begun.append(request.payload)
             return store.perform(request)
 
-    with serving(gateway(Watched())) as url:
+    with serving(gateway(Watched(), key=False)) as url:
         with socket.create_connection(("127.0.0.1", urlsplit(url).port or 0)) as client:
             client.sendall(f"PUT /data?resource=r HTTP/1.1\r\nHost: x\r\nFencing-Token: 7\r\n{length}\r\n\r\n".encode())
             client.sendall(b"3\r\nhal\r\n")
@@ -241,6 +244,17 @@ def test_log_escapes_control_characters(send: Send, caplog: pytest.LogCaptureFix
     assert send("POST", "/claim?resource=r").problem["title"] == "WrongNamespace"
     (message,) = caplog.messages
     assert message.isprintable()
+
+
+def test_key_defaults_to_the_variable_and_is_required(store, monkeypatch):
+    with pytest.raises(ValueError, match=r"ZKFENCE_GATEWAY_KEY.*key=False"):
+        gateway(store)
+    monkeypatch.setenv("ZKFENCE_GATEWAY_KEY", "s3cret")
+    with serving(gateway(store)) as url:
+        assert sender(url)("POST", "/claim?resource=r").status == 401
+        assert sender(url)("PUT", "/data?resource=r", b"x", Authorization="Bearer s3cret").status == 204
+    with serving(gateway(store, key=False)) as url:
+        assert sender(url)("PUT", "/data?resource=other", b"x").status == 204
 
 
 @pytest.mark.parametrize("key", ["", "two words", "schlüssel", "line\nbreak"])

@@ -42,7 +42,10 @@ def is_current(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Itera
 
 @contextmanager
 def gated(is_current: Any, store: MemoryReceiver | None = None) -> Iterator[HttpReceiver]:
-    with serving(gateway(store or MemoryReceiver(), is_current=is_current)) as url, HttpReceiver(url) as receiver:
+    with (
+        serving(gateway(store or MemoryReceiver(), is_current=is_current, key=False)) as url,
+        HttpReceiver(url) as receiver,
+    ):
         yield receiver
 
 
@@ -74,13 +77,13 @@ def test_write_after_lease_loss_is_rejected_even_without_newer_claim(
 
 
 @pytest.mark.parametrize(
-    ("method", "path"), sorted(route for route in routes_of(gateway(MemoryReceiver())) if route[0] != "GET")
+    ("method", "path"), sorted(route for route in routes_of(gateway(MemoryReceiver(), key=False)) if route[0] != "GET")
 )
 def test_every_route_that_changes_something_validates_the_lease(method: str, path: str) -> None:
     store, holds = MemoryReceiver(), False
     store.claim("r", Grant(7)).write(b"before")
     mark = store.mark("r")
-    with serving(gateway(store, is_current=lambda _: holds)) as url:
+    with serving(gateway(store, is_current=lambda _: holds, key=False)) as url:
         send = functools.partial(
             urllib3.request, method, f"{url}{path}?resource=r", body=b"", headers=stamp(8).to_headers(), retries=False
         )
@@ -150,7 +153,7 @@ def test_broken_lease_check_fails_closed() -> None:
     coroutine = async_check(stamp(7))
     coroutine.close()  # avoid a "never awaited" warning in an unrelated test
     for is_current, message in ((fails, "OSError: no route"), (lambda _: coroutine, "must be synchronous")):
-        with serving(gateway(MemoryReceiver(), is_current=is_current)) as url:
+        with serving(gateway(MemoryReceiver(), is_current=is_current, key=False)) as url:
             response = urllib3.request("POST", f"{url}/claim?resource=r", headers=stamp(7).to_headers(), retries=False)
         assert (response.status, response.headers["Retry-After"]) == (503, "1")
         assert message in response.json()["detail"]

@@ -62,7 +62,7 @@ def store() -> MemoryReceiver:
 
 @pytest.fixture
 def url(store: MemoryReceiver) -> Iterator[str]:
-    with serving(gateway(store)) as url:
+    with serving(gateway(store, key=False)) as url:
         yield url
 
 
@@ -109,7 +109,11 @@ def test_errors_round_trip_through_gateway(error: ZkfenceError) -> None:
         def perform(self, request: Request) -> Reply:
             raise error
 
-    with serving(gateway(Failing())) as url, HttpReceiver(url) as receiver, pytest.raises(type(error)) as caught:
+    with (
+        serving(gateway(Failing(), key=False)) as url,
+        HttpReceiver(url) as receiver,
+        pytest.raises(type(error)) as caught,
+    ):
         receiver.apply_stamped("r", b"data", SENT)
     assert (type(caught.value), str(caught.value)) == (type(error), str(error))
     vars(caught.value).pop("__notes__", [])  # added by apply_stamped
@@ -313,7 +317,7 @@ def test_tls_certificate_is_verified(store: Receiver, tmp_path: Path) -> None:
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
     trusting = ssl.create_default_context()
     authority.configure_trust(trusting)
-    with serving(gateway(store), ssl_certfile=certificate) as url:
+    with serving(gateway(store, key=False), ssl_certfile=certificate) as url:
         with HttpReceiver(url, tls=trusting) as receiver:
             receiver.claim("r", Grant(7)).write(b"data")
         with closing(HttpReceiver(url)) as receiver, pytest.raises(StoreFailed, match="CERTIFICATE_VERIFY_FAILED"):
