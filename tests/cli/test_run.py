@@ -527,7 +527,7 @@ def test_background_writer_may_finish_after_command_exits(start):
 def test_lingering_background_process_is_terminated_and_reported(start):
     run = start(command=("sh", "-c", "sleep 1000 &"))
     status, _, errors = run.wait()
-    assert (status, "terminating sleep" in errors, run.processes()) == (0, True, [])
+    assert (status, "terminating sleep" in errors, run.processes()) == (125, True, [])
 
 
 @pytest.mark.slow
