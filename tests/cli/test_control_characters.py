@@ -92,6 +92,12 @@ def test_retire_prints_a_command_that_works(run: Run, grant: Grant, tmp_path: Pa
     assert "names removed: 1" in printed(locks, tidy, "--yes", *rest)
 
 
+def test_store_and_history_paths(run: Run, tmp_path: Path) -> None:
+    (directory := tmp_path / NAME.partition("\n")[0]).mkdir()
+    assert "order-é" in run("check", directory)
+    assert "order-é" in printed("verify", directory)
+
+
 def test_verify(tmp_path: Path) -> None:
     with Recorder(tmp_path, NAME) as recorder:
         for token in (3, 2):  # the second store never saw the first write

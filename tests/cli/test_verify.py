@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import subprocess
@@ -111,3 +112,33 @@ def test_missing_transaction_log_exits_with_status_2(clean: Path) -> None:
     result = run(clean, "--zk-log", clean)
     assert result.exit_code == 2
     assert "no transaction log" in result.stderr
+
+
+@pytest.mark.parametrize(("suffix", "encode"), [(".jsonl.gz", gzip.compress), (".jsonl.1", bytes), (".json", bytes)])
+def test_history_under_another_name_is_not_skipped(broken, suffix, encode):
+    path = max(broken.iterdir(), key=lambda each: "other" in each.name)
+    path.with_suffix(suffix).write_bytes(encode(path.read_bytes()))
+    path.unlink()
+    result = run(broken)
+    assert result.exit_code == 2
+    assert f"{suffix} would not be checked" in result.output
+
+
+def test_unrelated_files_are_ignored(clean):
+    (clean / "report.json").write_text(run(clean, "--json").stdout)
+    (clean / "worker.log").write_text("started")
+    assert run(clean).exit_code == 0
+
+
+def test_deeply_nested_json_is_an_invalid_history(clean):
+    with next(clean.iterdir()).open("a") as file:
+        file.write("[" * 200_000 + "\n")
+    result = run(clean)
+    assert (result.exit_code, "invalid JSON" in result.output) == (2, True)
+
+
+def test_names_are_not_read_as_markup(clean):
+    with Recorder(clean, "[red]x") as recorder:
+        recorder.receiver(MemoryReceiver()).apply_stamped("report-7", b"old", stamp(2))
+    result = run(clean)
+    assert (result.exit_code, "[red]x" in result.output) == (1, True)
