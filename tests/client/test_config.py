@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import os
 import re
 import subprocess
@@ -78,20 +77,53 @@ def test_explicit_hosts_disable_environment_settings(monkeypatch):
     assert (config.connect_timeout, config.tls, config.check_hostname) == (15, False, True)
 
 
-def named_in_warnings(caplog, **arguments):
-    """Connect with hosts, and return the variables that each warning names."""
-    caplog.clear()
-    with MemoryZooKeeper() as server, zkfence.connect(server.hosts, **arguments):
-        flush_log(60)
-    assert "s3:cret" not in caplog.text
-    texts = [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
-    return [re.findall(r"ZKFENCE_\w+", text.partition("although")[0]) for text in texts]
+def named_as_ignored(**arguments):
+    """Connect with the hosts of the environment, and return the variables that the error names."""
+    try:
+        with zkfence.connect(os.environ["ZKFENCE_ZK"], **arguments):
+            return []
+    except ValueError as error:
+        message = str(error)
+    assert "s3:cret" not in message
+    return re.findall(r"ZKFENCE_\w+", message.partition("although")[0])
 
 
-def test_explicit_hosts_log_the_ignored_variables(caplog):
-    assert named_in_warnings(caplog) == [["ZKFENCE_NAMESPACE", "ZKFENCE_ACL", "ZKFENCE_ZK_AUTH_FILE"]]
-    assert named_in_warnings(caplog, namespace="/other", acl=OPEN_ACL_UNSAFE, auth=[]) == []
-    assert named_in_warnings(caplog, namespace="/other", default_acl=OPEN_ACL_UNSAFE, auth=[]) == []
+def test_explicit_hosts_are_refused_beside_variables_that_they_would_ignore(monkeypatch):
+    assert named_as_ignored() == ["ZKFENCE_NAMESPACE", "ZKFENCE_ACL", "ZKFENCE_ZK_AUTH_FILE"]
+    assert named_as_ignored(namespace="/other", acl=OPEN_ACL_UNSAFE, auth=[]) == []
+    assert named_as_ignored(namespace="/other", default_acl=OPEN_ACL_UNSAFE, auth=[]) == []
+    monkeypatch.delenv("ZKFENCE_ZK")
+    with pytest.raises(ValueError, match="would ignore ZKFENCE_NAMESPACE"):
+        zkfence.connect("127.0.0.1:1")
+
+
+def test_variables_of_other_servers_cause_only_a_warning(caplog):
+    with MemoryZooKeeper() as server, zkfence.connect(server.hosts):
+        assert "would ignore ZKFENCE_NAMESPACE" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "meant"),
+    [
+        ("ZKFENCE_ZK_NAMESPACE", "ZKFENCE_NAMESPACE"),
+        ("zkfence_namespace", "ZKFENCE_NAMESPACE"),
+        ("ZKFENCE_ACLS", "ZKFENCE_ACL"),
+        ("ZKFENCE_ZK_SSL", "ZKFENCE_ZK_TLS"),
+        ("ZKFENCE_ZK_USE_SSL", "ZKFENCE_ZK_TLS"),
+    ],
+)
+def test_misspelt_variable_is_refused(monkeypatch, name, meant):
+    monkeypatch.delenv(meant, raising=False)
+    monkeypatch.setenv(name, "1")
+    with pytest.raises(ValueError, match=f"^{name} is not a setting: rename it to {meant}$"):
+        load({}, environment=True)
+
+
+def test_other_variables_are_not_taken_for_settings(monkeypatch):
+    expected = load({}, environment=True)
+    for name in ("TOKEN", "STAMP", "GATEWAY_KEY", "ZK_PORT", "ZK_SERVICE_HOST", "LOCK_TIMEOUT", "NAMESPACES"):
+        monkeypatch.setenv(f"ZKFENCE_{name}", "x")
+    assert load({}, environment=True) == expected
 
 
 @pytest.mark.parametrize(
@@ -105,19 +137,19 @@ def test_explicit_hosts_log_the_ignored_variables(caplog):
         ({"ZKFENCE_ZK_SASL": "s3:cret", "ZKFENCE_ZK_SASL_FILE": "/missing"}, {}, True),
     ],
 )
-def test_ignored_variable_is_logged_only_if_it_matters(caplog, monkeypatch, variables, arguments, is_named):
+def test_ignored_variable_is_refused_only_if_it_matters(monkeypatch, variables, arguments, is_named):
     for name in ("ZKFENCE_NAMESPACE", "ZKFENCE_ACL", "ZKFENCE_ZK_AUTH_FILE"):
         monkeypatch.delenv(name)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    assert named_in_warnings(caplog, **arguments) == ([list(variables)] if is_named else [])
+    assert named_as_ignored(**arguments) == (list(variables) if is_named else [])
 
 
 def test_commands_and_fixtures_log_no_ignored_variable(caplog, zkfence_ensemble):
     with zkfence_ensemble.client(), zkfence.connect():
         assert invoke(f"locks list --zk {zkfence_ensemble.hosts}").exit_code == 0
     flush_log(60)
-    assert "ignores" not in caplog.text
+    assert "would ignore" not in caplog.text
 
 
 def test_arguments_and_flags_override_environment(monkeypatch, zkfence_namespace):
@@ -222,6 +254,14 @@ def test_acl_entries_are_not_merged_into_one_identity(monkeypatch, entry, separa
 @pytest.mark.parametrize("second", ["sasl:admin:a", "x509:CN=admin:a", "digest:admin:fEqNCco3Yq9h5ZUglD3CZJT4lBs=:a"])
 def test_concatenated_acl_entries_of_different_schemes_are_rejected(monkeypatch, first, second):
     monkeypatch.setenv("ZKFENCE_ACL", first + second)
+    with pytest.raises(ValueError, match="separated by commas or line breaks"):
+        load({}, environment=True)
+
+
+def test_acl_file_with_very_many_blank_lines_is_rejected(monkeypatch, tmp_path):
+    (tmp_path / "acl").write_text("world:anyone:r" + "\n" * 500_000 + "#")
+    monkeypatch.delenv("ZKFENCE_ACL")
+    monkeypatch.setenv("ZKFENCE_ACL_FILE", str(tmp_path / "acl"))
     with pytest.raises(ValueError, match="separated by commas or line breaks"):
         load({}, environment=True)
 

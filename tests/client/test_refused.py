@@ -10,6 +10,7 @@ import pytest
 from kazoo.exceptions import AuthFailedError
 from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.states import KeeperState
+from kazoo.security import CREATOR_ALL_ACL
 from typer.testing import CliRunner
 
 import zkfence
@@ -67,10 +68,17 @@ def test_check_names_fips_mode_if_server_rejects_correct_password(tmp_path):
     assert "-Dzookeeper.fips-mode=false" in result.stdout
 
 
+def test_sasl_login_without_an_acl_creates_no_namespace(strict):
+    with zkfence.connect(strict.hosts, sasl=SASL, connect_timeout=60.0) as client:
+        with pytest.raises(AccessDenied, match="has no ACL"):
+            FencedLock(client, "a", namespace="/new").acquire()
+        assert not client.exists("/new")
+
+
 def test_lock_survives_disconnect_during_sasl_exchange(strict):
     with (
         closing(Proxy(strict.nodes[0].port)) as proxy,
-        zkfence.connect(proxy.hosts, sasl=SASL, session_timeout=60.0) as client,
+        zkfence.connect(proxy.hosts, sasl=SASL, acl=CREATOR_ALL_ACL, session_timeout=60.0) as client,
         FencedLock(client, "a") as grant,
     ):
         states = []

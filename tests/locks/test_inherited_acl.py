@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from kazoo.security import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE, make_digest_acl
+from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
 
 import zkfence.aio
 from tests.locks.test_security import list_subtree
@@ -70,6 +70,7 @@ def test_changed_acl_is_inherited_despite_lost_response(zkfence_ensemble, zkfenc
         Proxy(zkfence_ensemble.nodes[0].address) as network,
         zkfence.connect(network.address, auth=[("digest", "admin:pw")], session_timeout=30) as zk,
     ):
+        zk.ensure_path(zkfence_namespace)
         FencedLock(zk, "a", namespace=zkfence_namespace).acquire().release()
         zk.set_acls(zkfence_namespace, [ADMIN])
         network.lose_reply(of(GET_ACL))
@@ -90,29 +91,53 @@ def test_explicit_acls_take_precedence(login, zkfence_namespace):
             assert acls_below(zk, f"{zkfence_namespace}/locks/{name}") == {tuple(expected)}
 
 
-@pytest.mark.parametrize("hardened", [False, True])
-def test_worker_without_admin_permission_creates_private_lock(login, zkfence_namespace, caplog, hardened):
-    admin = login("admin")
-    FencedLock(admin, "a", namespace=zkfence_namespace, acl=[ADMIN, RED]).acquire().release()
-    if hardened:
-        admin.set_acls(zkfence_namespace, [ADMIN, make_digest_acl("red", "pw", read=True)])
-    for red in (login("red"), login("red")):
-        FencedLock(red, "b", namespace=zkfence_namespace).acquire().release()
-    [[entry]] = acls_below(red, f"{zkfence_namespace}/locks/b")
-    assert (entry.perms, entry.id.id[:4]) == (RED.perms, "red:")
-    eventually(lambda: "cannot inherit the entries for admin" in caplog.text, "the omission is logged")
-
-
-def test_inherited_acl_never_locks_out_other_workers(login, zkfence_namespace):
+def test_worker_without_admin_permission_inherits_its_own_entry(login, zkfence_namespace):
+    FencedLock(login("red"), "a", namespace=zkfence_namespace, acl=[RED]).acquire().release()
     red = login("red")
-    blue = FencedLock(login("blue"), "a", namespace=zkfence_namespace, acl=[RED, BLUE])
-    blue.acquire().release()
-    with FencedLock(red, "a", namespace=zkfence_namespace) as grant:
-        assert blue.contenders()[0].token == grant.token
-        assert red.get_acls(grant.path)[0][1:] == READ_ACL_UNSAFE
-    with pytest.raises(AccessDenied, match=r"entries for blue .* acl="):
-        FencedLock(red, "b", namespace=zkfence_namespace).acquire()
-    assert red.get_children(f"{zkfence_namespace}/locks") == ["a"]
+    with FencedLock(red, "b", namespace=zkfence_namespace):
+        [[entry]] = acls_below(red, f"{zkfence_namespace}/locks/b")
+    assert (entry.perms, entry.id.id[:4]) == (RED.perms, "red:")
+
+
+@pytest.mark.parametrize("other", [ADMIN, BLUE], ids=["administrator", "worker"])
+@pytest.mark.parametrize("name", ["a", "new"])
+def test_worker_that_cannot_copy_an_entry_creates_nothing(login, zkfence_namespace, other, name):
+    red = login("red")
+    complete = FencedLock(login("red"), "a", namespace=zkfence_namespace, acl=[RED, other])
+    complete.acquire().release()
+    before = list_subtree(red, zkfence_namespace)
+    with pytest.raises(AccessDenied, match=r"entries for (admin|blue) .* acl="):
+        FencedLock(red, name, namespace=zkfence_namespace).acquire()
+    assert list_subtree(red, zkfence_namespace) == before
+    FencedLock(red, name, namespace=zkfence_namespace, acl=[RED, other]).acquire().release()
+
+
+def test_login_without_an_acl_creates_no_namespace(login, zkfence_namespace):
+    zk, namespace = login("red"), f"{zkfence_namespace}/team/locks"
+
+    async def acquire():
+        await zkfence.aio.FencedLock(zk, "a", namespace=namespace).acquire()
+
+    for attempt in (
+        FencedLock(zk, "a", namespace=namespace).acquire,
+        lambda: asyncio.run(acquire()),
+        lambda: repair(zk, Token.of(5, 0), namespace=namespace, namespace_id="a" * 32),
+    ):
+        with pytest.raises(AccessDenied, match=r"has no ACL.*ZKFENCE_ACL"):
+            attempt()
+        assert zk.exists(zkfence_namespace) is None
+
+
+@pytest.mark.parametrize(("acl", "scheme"), [("auth::cdrwa", "digest"), ("world:anyone:cdrwa", "world")])
+def test_login_without_an_acl_works_once_the_namespace_exists(login, zkfence_namespace, acl, scheme):
+    zk = login("red")
+    lock = FencedLock(zk, "a", namespace=zkfence_namespace)
+    with pytest.raises(AccessDenied, match=acl):
+        lock.acquire()
+    FencedLock(login("red", acl=acl), "b", namespace=zkfence_namespace).acquire().release()
+    with lock:
+        [[entry]] = acls_below(zk, zkfence_namespace)
+    assert entry.id.scheme == scheme
 
 
 def test_acl_is_inherited_after_earlier_use_with_explicit_acl(connect, zkfence_namespace):

@@ -301,6 +301,9 @@ def test_repair_needs_no_admin_permission_and_hides_host_and_pid(
     red, blue = (connect(auth=[("digest", f"{team}:pw")]) for team in ("red", "blue"))
     lock = FencedLock(blue, "a", namespace=zkfence_namespace, acl=acl)
     with lock:
+        [refused] = repair(red, HIGH, namespace=zkfence_namespace).remaining
+        assert "ZKFENCE_ACL" in repr(refused)
+        red.default_acl = acl
         repairing = in_background(lambda: repair(red, HIGH, namespace=zkfence_namespace))
         eventually(lambda: len(lock.contenders()) == 2, "the repair is queued")
         behind = in_background(lambda: next_token(lock))
@@ -309,7 +312,7 @@ def test_repair_needs_no_admin_permission_and_hides_host_and_pid(
         assert (waiting.info, waiting.host, waiting.pid) == ("zkfence repair", "", 0)
         assert waiting.described.startswith("zkfence repair, token ")
         assert zk.get(waiting.path), "the next waiter must be able to read it"
-        assert zk.get_acls(waiting.path)[0][1:] == READ_ACL_UNSAFE, "only its creator may change it"
+        assert zk.get_acls(waiting.path)[0] == READ_ACL_UNSAFE
     assert (repairing.result().retired, repairing.result().remaining) == (1, ())
     assert behind.result() > HIGH
 

@@ -23,6 +23,10 @@ def was_stopped(client: KazooClient) -> bool:
     return client._stopped.is_set()
 
 
+def logs_in(client: KazooClient) -> bool:
+    return bool(client.auth_data or client._connection.sasl_options)
+
+
 def thread_started_at(client: KazooClient) -> float:
     """Return a lower bound for the start time of the client's connection thread, or ``-inf`` if it is unknown."""
     return started_at(client._connection._connection_routine)

@@ -272,13 +272,13 @@ def version_after(version: int, changes: int) -> int:
     return (version + changes + 2**31) % 2**32 - 2**31
 
 
-def creates_persistent(batch: Batch) -> bool:
-    """Return whether the batch creates a node that outlives the session."""
-    return any(
-        isinstance(part, Create) and not (part.contender or part.ephemeral)
+def creations(batch: Batch) -> list[Create]:
+    return [
+        part
         for operation in batch.operations
         for part in (operation.operations if isinstance(operation, Multi) else (operation,))
-    )
+        if isinstance(part, Create)
+    ]
 
 
 def unwrap(result: object) -> Any:

@@ -54,7 +54,7 @@ from ._operations import (
     SetData,
     Steps,
     Sync,
-    creates_persistent,
+    creations,
     read,
     send,
     send_one,
@@ -237,15 +237,14 @@ def ephemeral_only(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
     """Run the repair's acquisition of a busy lock, but stop and return ``None`` before it creates a persistent node.
 
     An acquisition creates persistent nodes if the lock was deleted or has run out of sequence numbers. These nodes
-    should get a copy of the namespace's ACL, but ZooKeeper hides the password hashes in an ACL from an operator without
-    ADMIN permission, and a copy without the hashes could deny the workers access to the lock. The repair does not need
-    to create these nodes: the next worker that acquires the lock does so, in an epoch above the cutoff.
+    would get the ACL of the operator's own node, which may deny the workers access to the lock. The repair does not
+    need to create them: the next worker that acquires the lock does so, in an epoch above the cutoff.
     """
     reply: Any = None
     try:
         while True:
             effect = acquisition.send(reply)
-            if isinstance(effect, Batch) and creates_persistent(effect):
+            if isinstance(effect, Batch) and any(not (each.contender or each.ephemeral) for each in creations(effect)):
                 return None
             reply = yield effect
     except StopIteration as stop:
