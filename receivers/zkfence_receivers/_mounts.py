@@ -32,10 +32,10 @@ class Mount(NamedTuple):
 
 
 class Hazard(NamedTuple):
-    """An unsafe file system property, which fails the health check. ``on_open`` is a writable receiver's reaction."""
+    """An unsafe file system property, which fails the health check. ``on_open`` is a new receiver's reaction."""
 
     reason: str
-    on_open: Literal["reject", "warn", "accept"]
+    on_open: Literal["reject", "reject writers", "warn", "accept"]
 
     def __str__(self) -> str:
         return f'{self.reason}. Use a local disk, or set durability="asserted" to accept the risk'
@@ -46,7 +46,9 @@ def hazard_at(path: str, *, sqlite: bool) -> Hazard | None:
     *_, kind, options = mount_of(path)
     where = f"it is on a file system of type {kind}"
     if _NETWORK.fullmatch(kind):
-        return Hazard(f"{where}, which other machines may access concurrently", "reject")
+        return Hazard(
+            f"{where}, which other machines may access concurrently", "reject" if sqlite else "reject writers"
+        )
     if kind in _VM_SHARES:
         return Hazard(f"{where}, whose locks the virtual machine's host may not see", "reject" if sqlite else "warn")
     # No warning for the next two cases: test suites use them deliberately, often with warnings as errors.
@@ -55,7 +57,7 @@ def hazard_at(path: str, *, sqlite: bool) -> Hazard | None:
     if kind in OVERLAYS and not {"volatile", "fsync=volatile"}.isdisjoint(options):
         return Hazard(f"{where} with the volatile option, which never syncs to disk", "reject" if sqlite else "accept")
     if kind.startswith("fuse") and kind not in OVERLAYS:
-        return Hazard(f"{where}, whose driver may not honour locks or fsync", "warn")
+        return Hazard(f"{where}, whose driver may not honour locks or fsync", "reject writers")
     return None
 
 
@@ -65,8 +67,10 @@ def check_file_system(path: str, durability: str, *, sqlite: bool, read_only: bo
     hazard = hazard_at(path, sqlite=sqlite) if durability == "verify" else None
     if hazard is None or hazard.on_open == "accept":
         return
-    if hazard.on_open == "reject" and (sqlite or not read_only):  # read-only access cannot damage a file store
+    if hazard.on_open == "reject":
         raise UnsafeStore(path, f"{path} cannot be used safely: {hazard}")
+    if hazard.on_open == "reject writers" and not read_only:
+        raise UnsafeStore(path, f"{path} cannot be used safely: {hazard}. To only read, set read_only=True")
     warnings.warn(f"{path} may be unsafe: {hazard}", UnverifiedStore, stacklevel=3)
 
 

@@ -57,7 +57,7 @@ def open_outcome(receiver, path: Path, **options) -> str:
         ("overlay", "rw,volatile", "accepts", "rejects", False),
         ("overlay", "rw,fsync=volatile", "accepts", "rejects", False),
         ("tmpfs", "rw", "accepts", "accepts", False),
-        ("fuseblk", "rw", "warns", "warns", False),
+        ("fuseblk", "rw", "rejects", "rejects", False),
         ("virtiofs", "rw", "warns", "rejects", False),
         ("nfs4", "rw,vers=4.2", "rejects", "rejects", False),
         ("fuse.gcsfuse", "rw", "rejects", "rejects", False),
@@ -75,6 +75,17 @@ def test_file_system_is_checked_unless_durability_is_asserted(volume, mount, kin
         assert (checked.status, "Healthy" in checked.stdout) == (0 if healthy else 1, healthy)
         assert kind in checked.stdout
         assert run("check", f"{link}?durability=asserted").status == 3
+
+
+@pytest.mark.parametrize(("receiver", "name"), [(FileReceiver, "reports"), (SqliteReceiver, "shop.db")])
+def test_store_on_fuse_stays_readable(volume, mount, receiver, name):
+    with receiver(volume / name) as store:
+        store.claim("r", Grant(1)).write(b"data")
+    mount(volume, "fuse.other")
+    with pytest.raises(UnsafeStore, match="read_only=True"):
+        receiver(volume / name)
+    with pytest.warns(UnverifiedStore), receiver(volume / name, read_only=True) as store:
+        assert store.snapshot("r").size == 4
 
 
 def test_only_mount_containing_store_is_checked(volume, mount):

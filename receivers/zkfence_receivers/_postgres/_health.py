@@ -40,8 +40,6 @@ _SUBSCRIBES_TO_MARKS: Final = """
 def inspect(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:
     """Inspect the schema, after `PostgresProtocol.check` has checked the server's settings."""
     report.durability = protocol.settings.durability
-    if report.durability == "unverified":
-        report.unknown.append("some of the server's durability settings cannot be read")
     if not (yield from protocol.query("", protocol.tables.statement(_HAS_TABLES))):
         yield from check_hazards(protocol)  # a renamed schema needs other advice
         raise UnsafeStore("", _NO_TABLES.format(protocol.tables.schema))

@@ -6,7 +6,6 @@ import subprocess
 import sys
 import threading
 import traceback
-import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -25,7 +24,6 @@ from zkfence_receivers import (
     StoreFailed,
     TransactionEnded,
     UnsafeStore,
-    UnverifiedStore,
 )
 from zkfence_receivers._postgres._connections import check_committed
 from zkfence_receivers._postgres._settings import PostgresSettings
@@ -308,14 +306,13 @@ def test_commit_raises_if_server_reports_rollback() -> None:
         check_committed(Send((), commit=True), [Result([], "ROLLBACK")])
 
 
-def test_unreadable_server_setting_warns_that_store_is_unverified() -> None:
+def test_server_that_hides_a_setting_is_refused_unless_asserted() -> None:
+    hidden = [None, b"on", b"150000", b"false"]
+    PostgresSettings.of(2.0, 1.0, "asserted").check_server("r", hidden)
     settings = PostgresSettings.of(2.0, 1.0, "verify")
-    with pytest.warns(UnverifiedStore, match="fsync"):
-        settings.check_server("r", [None, b"on", b"150000", b"false"])
+    with pytest.raises(UnsafeStore, match=r"does not report fsync, .*asserted"):
+        settings.check_server("r", hidden)
     assert settings.durability == "unverified"
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        settings.check_server("r", [None, b"on", b"150000", b"false"])  # Warns only once.
     with pytest.raises(UnsafeStore, match="13 or later"):
         settings.check_server("r", [b"on", b"on", b"120005", b"false"])
 
