@@ -34,8 +34,6 @@ class StoreReport:
     - ``unknown``: settings that could not be verified.
     - ``hints``: recommendations.
     - ``warnings``: risks of data loss that depend on the clients.
-    - ``generic_hints``: recommendations that apply to nearly every server. ``zkfence check`` omits them, because it
-      shows hints as warnings, and monitoring may alert on those.
     """
 
     where: str = ""
@@ -44,7 +42,6 @@ class StoreReport:
     unknown: list[str] = field(default_factory=list)
     hints: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    generic_hints: list[str] = field(default_factory=list)
     durability: Durability = "unverified"
     _error: ReceiverError | None = None  # its class tells the caller whether a retry can help
 

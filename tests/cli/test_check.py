@@ -23,7 +23,6 @@ from zkfence.testing import LocalEnsemble, LocalRedis
 
 from ..receivers.redis.tools.documented import make_worker
 from ..tools.waiting import eventually
-from .tools.receiver_command import run
 
 WORKERS = make_digest_acl("worker", "s3cret", all=True)
 
@@ -82,13 +81,13 @@ def test_healthy_setup_passes_without_side_effects(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize(("others", "missing"), [([], "READ"), ([make_acl("world", "anyone", read=True)], "CREATE")])
+@pytest.mark.parametrize(("others", "missing"), [([], "READ"), ([make_acl("world", "anyone", read=True)], "ADMIN")])
 def test_check_without_credentials_reports_missing_permission(
     zkfence_ensemble: LocalEnsemble, make_namespace: Callable[..., str], others: list[ACL], missing: str
 ) -> None:
     report = check("--zk", zkfence_ensemble.hosts, "--namespace", make_namespace(*others))
     assert report.status == 1
-    assert f"no {missing} permission" in report.describe("namespace")
+    assert f"{missing} permission" in report.describe("namespace")
     assert "--zk-auth" in report.describe("namespace")
 
 
@@ -228,17 +227,15 @@ def test_check_fails_for_missing_or_hung_store(zkfence_ensemble: LocalEnsemble, 
     assert (report.status, "timed out" in report.describe("store")) == (1, True)
 
 
-def test_only_receiver_check_hints_at_a_torn_redis_aof(zkfence_ensemble):
+def test_redis_that_loads_a_truncated_log_is_unhealthy(zkfence_ensemble):
     with LocalRedis() as server, server.client() as admin:
         make_worker(admin)
         url = f"redis://worker:secret@{server.host}:{server.port}"
         assert check("--zk", zkfence_ensemble.hosts, url).findings["store"]["status"] == "ok"
-        for value, hints in (("yes", [True]), ("no", [])):
-            admin.config_set("aof-load-truncated", value)
-            result = run("check", url, "--json")
-            report = json.loads(result.stdout)
-            assert (result.status, report["warnings"]) == (0, [])
-            assert ["zkfence docs redis-after-a-crash" in hint for hint in report["hints"]] == hints
+        admin.config_set("aof-load-truncated", "yes")
+        report = check("--zk", zkfence_ensemble.hosts, url)
+        assert report.status == 1
+        assert "zkfence docs redis-aof-load-truncated" in report.describe("store")
 
 
 def test_text_output_has_one_line_per_finding(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:

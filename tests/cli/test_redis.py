@@ -146,8 +146,8 @@ def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> 
     assert "appendfsync is 'everysec'" in unsafe.stdout
     client.execute_command("ACL", "SETUSER", "blind", "on", ">x", "~*", "+@all", "-config", "-info")
     blind = run("check", url.replace(f":{SECRET}", "blind:x"))
-    assert blind.status == 3
-    assert "UNKNOWN: " in blind.stdout
+    assert blind.status == 1
+    assert "Grant +info +config|get" in blind.stdout
 
 
 def test_retire_rejects_server_with_eviction_policy(client: redis.Redis, url: str, closed_address: str) -> None:

@@ -1,9 +1,8 @@
-"""Drills of docs/runbooks/redis-default-user.md and redis-after-a-crash.md."""
+"""Drills of docs/runbooks/redis-aof-load-truncated.md, redis-default-user.md and redis-after-a-crash.md."""
 
 import hashlib
 import os
 import re
-import shutil
 import signal
 from contextlib import suppress
 from itertools import pairwise
@@ -15,27 +14,26 @@ import redis
 from tests.receivers.redis.tools.named_users import PASSWORD, NamedUsersRedis, skip_if_fixed
 from tests.receivers.redis.tools.wire import valkey
 from tests.tools.waiting import eventually
-from zkfence_receivers import RedisReceiver, StaleToken, UnverifiedStore
+from zkfence_receivers import RedisReceiver, StaleToken, UnsafeStore
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalRedis, ServerFailed
 
 from .tools.procedures import code_blocks, inline_code
-from .tools.redis_steps import SYNC_ALWAYS, TURN_ON, WAIT, configure, shell_for
+from .tools.redis_steps import configure, shell_for
 
-USER_PAGE, CRASH_PAGE = "redis-default-user.md", "redis-after-a-crash.md"
+AOF_PAGE, USER_PAGE = "redis-aof-load-truncated.md", "redis-default-user.md"
 
-HISTORY, COPY, REWRITE, GRANT, RESET = code_blocks(USER_PAGE, "Steps")
+HISTORY, COPY, REWRITE, APPLY = code_blocks(AOF_PAGE, "Steps")
+(STRICT,) = inline_code(AOF_PAGE, "Steps", "aof-load-truncated no")
+(CHECK,) = code_blocks(AOF_PAGE, "Check the result")
+(FIND_INTERRUPTED,) = code_blocks(AOF_PAGE, "Correcting the data after two starts")
+
+(GRANT,) = code_blocks(USER_PAGE, "Steps")
 (RULE,) = code_blocks(USER_PAGE, "Steps", "text")
-(CHECK,) = code_blocks(USER_PAGE, "Check the result")
 START_SPARE, PROMPT, STOP_SPARE = code_blocks(USER_PAGE, "Recovering the dropped changes")
 (ADMINISTRATOR,) = inline_code(USER_PAGE, "If there is no administrator", "user ADMIN [^`]*")
-INSTALL_BACKUP = code_blocks("backup-redis.md", "Restoring Redis")[0]
 
-CRASH_HISTORY, CRASH_COPY, CRASH_REWRITE, CRASH_RESET = code_blocks(CRASH_PAGE, "Steps")
-(CRASH_CHECK,) = code_blocks(CRASH_PAGE, "Check the result")
-(FIND_INTERRUPTED,) = code_blocks(CRASH_PAGE, "Correcting the data after two starts")
-(STRICT,) = inline_code(CRASH_PAGE, "Preparing for the next crash", "aof-load-truncated no")
-(FIX,) = code_blocks(CRASH_PAGE, "If the server refuses to start")
+_, FIX = code_blocks("redis-after-a-crash.md", "Steps")
 
 UNRESTRICTED = RULE.removeprefix("user default ")
 
@@ -43,11 +41,12 @@ UNRESTRICTED = RULE.removeprefix("user default ")
 class Site:
     """A server, an operator's shell, and a job that records its id with its effect. Outside database 0, marks are at
     risk too. Without rules for the ``default`` user, the server has only `requirepass`.
+    It starts with Redis's default for ``aof-load-truncated``.
     """
 
     def __init__(self, cleanup, executable, default=None, **config):
         self.cleanup, self.executable = cleanup, executable
-        config |= {"logfile": "redis.log", "repl-diskless-sync-delay": 0}
+        config |= {"aof-load-truncated": "yes", "logfile": "redis.log", "repl-diskless-sync-delay": 0}
         if default:
             self.admin, server = "admin", NamedUsersRedis(default, executable=executable, config=config)
         else:
@@ -120,7 +119,8 @@ def repair_default_user(master, *replicas):
     for site in sites:
         site.run(GRANT)
         site.edit_configuration("user default .*", RULE)
-        site.run(RESET)
+        configure(site.server, STRICT)
+        site.run(APPLY)
     return not all("dropped=0 torn=no" in line for line in starts)
 
 
@@ -157,6 +157,7 @@ def restricted(cleanup, executable):
 def test_new_server_with_the_rule_keeps_its_data_and_rejects_anonymous_clients(cleanup, executable):
     assert inline_code("redis.md", "Server configuration", "user default [^`]*") == [RULE]
     site = Site(cleanup, executable, UNRESTRICTED)
+    configure(site.server, STRICT)
     site.sell(range(20))
     site.server.restart()
     site.run(CHECK)
@@ -167,8 +168,8 @@ def test_new_server_with_the_rule_keeps_its_data_and_rejects_anonymous_clients(c
 
 def test_server_that_has_lost_nothing_is_repaired_without_giving_clients_more_rights(restricted):
     site, store = restricted, RedisReceiver(restricted.client)
-    site.run(CHECK, status=3)
-    with pytest.warns(UnverifiedStore):
+    site.run(CHECK, status=1)
+    with pytest.raises(UnsafeStore, match="redis-default-user"):
         store.check()
     with site.server.client(username=None, password=None, single_connection_client=True) as probe:
         probe.ping()
@@ -180,7 +181,7 @@ def test_server_that_has_lost_nothing_is_repaired_without_giving_clients_more_ri
     site.assert_intact(20)
 
 
-def test_loss_without_later_writes_is_recovered_on_master_and_replica(cleanup, executable, restricted):
+def test_loss_is_recovered_on_master_and_replica(cleanup, executable, restricted):
     master = restricted
     source = {"replicaof": f"{master.server.host} {master.server.port}", "masteruser": "admin", "masterauth": PASSWORD}
     master.server.restart()
@@ -192,22 +193,13 @@ def test_loss_without_later_writes_is_recovered_on_master_and_replica(cleanup, e
 
     eventually(is_synchronized, "the replica has copied the loss")
     assert master.client.get("sold") is None
-    master.run(CHECK, status=3)
+    master.run(CHECK, status=1)
 
     assert repair_default_user(master, replica)
-    assert read_spare(master)[1] == 20
-    shutil.copy(Path(master.copy, "spare/dump.rdb"), "dump.rdb")
-    replica.server.stop()
-    master.server.stop()
-    master.run(INSTALL_BACKUP)
-    master.edit_configuration("appendonly .*", "appendonly no")
-    master.server.restart()
-    for block in (TURN_ON, WAIT, SYNC_ALWAYS):
-        master.run(block.replace("redis-cli", "redis-cli --user ADMIN"))
-    master.edit_configuration("appendonly .*", "appendonly yes")
-    replica.server.restart()
+    master.write_right_values(read_spare(master)[0])
     eventually(lambda: replica.client.get("sold") == b"20", "the replica has the recovered data")
-    master.run(CHECK)
+    master.run(CHECK, status=1)
+    master.run(f"{CHECK}?replicas=0")
 
     replica.server.stop()
     eventually(lambda: not master.client.info()["connected_slaves"], "the replica has left")
@@ -237,10 +229,10 @@ def test_restriction_that_the_check_misses_shows_in_the_log(cleanup, executable)
     site = Site(cleanup, executable, "off ~* &* +@all -@set")
     skip_if_fixed(site.client)
     site.sell(range(20))
-    site.run(CHECK)
+    assert "default user" not in site.run(CHECK, status=1)
     site.server.restart()
 
-    assert re.search("dropped=[1-9]", site.run(CRASH_HISTORY))  # the warning names the other runbook
+    assert re.search("dropped=[1-9]", site.run(HISTORY))
     assert repair_default_user(site)
     recover_by_hand(site)
     site.assert_intact(20)
@@ -264,7 +256,7 @@ def test_administrator_is_added_with_a_restart(cleanup, executable):
 def test_restriction_to_one_database_is_lifted(cleanup):
     site = Site(cleanup, valkey(), "off ~* +@all db=0")
     site.sell(range(20))
-    site.run(CHECK, status=3)
+    site.run(CHECK, status=1)
     assert not repair_default_user(site)
     site.run(CHECK)
     site.assert_intact(20)
@@ -279,14 +271,15 @@ def test_operator_who_is_logged_in_as_the_default_user_is_not_locked_out(cleanup
     assert site.client.acl_list() == before
 
 
-def repair_after_a_crash(site):
+def turn_off_loading(site):
     """Follow the steps up to the correction, and return whether the server has started twice."""
-    history = site.run(CRASH_HISTORY)
+    history = site.run(HISTORY)
     assert not re.search("dropped=[1-9]", history)
-    site.copy = site.run(CRASH_COPY)
-    site.run(CRASH_REWRITE)
-    site.run(CRASH_RESET)
-    assert site.run(CRASH_HISTORY).removeprefix(history).split()[0] == "REWRITE"
+    site.copy = site.run(COPY)
+    site.run(REWRITE)
+    configure(site.server, STRICT)
+    site.run(APPLY)
+    assert site.run(HISTORY).removeprefix(history).split()[0] == "REWRITE"
     return any("torn=yes" in line and after.startswith("START") for line, after in pairwise(history.splitlines()))
 
 
@@ -302,9 +295,10 @@ def crashed(cleanup, executable):
 
 
 def test_rewrite_after_a_crash_keeps_later_writes(crashed):
-    assert "torn=yes" in crashed.run(CRASH_HISTORY)
-    assert not repair_after_a_crash(crashed)
-    crashed.run(CRASH_CHECK)
+    assert "zkfence docs redis-aof-load-truncated" in crashed.run(CHECK, status=1)
+    assert "torn=yes" in crashed.run(HISTORY)
+    assert not turn_off_loading(crashed)
+    crashed.run(CHECK)
     crashed.server.restart()
     crashed.assert_intact(30)
 
@@ -314,7 +308,7 @@ def test_damage_is_found_after_two_starts(crashed):
     site.server.restart()
     orders, sold = site.client.scard("orders"), int(site.client.get("sold"))
 
-    assert repair_after_a_crash(site)
+    assert turn_off_loading(site)
     found = "".join(
         site.run(FIND_INTERRUPTED.replace("FILE", str(file))) for file in Path(site.copy).rglob("*.incr.aof")
     )
@@ -322,16 +316,15 @@ def test_damage_is_found_after_two_starts(crashed):
     if orders != sold:
         assert "SADD orders never acknowledged" in found
     if sold != 30:
-        assert site.run(CRASH_HISTORY).count("torn=yes") == 2
+        assert site.run(HISTORY).count("torn=yes") == 2
     site.write_right_values(range(30))
-    site.run(CRASH_CHECK)
+    site.run(CHECK)
     site.assert_intact(30)
 
 
 def test_server_that_rejects_a_torn_file_is_repaired(crashed):
     site = crashed
-    repair_after_a_crash(site)
-    configure(site.server, STRICT)
+    turn_off_loading(site)
     site.run(FIX.replace("FILE", str(max(site.server.folder.rglob("*.incr.aof")))), status=1)  # it is running
 
     site.sell(range(30, 40))
@@ -344,6 +337,12 @@ def test_server_that_rejects_a_torn_file_is_repaired(crashed):
     site.run(FIX.replace("FILE", str(file)))
     assert torn in [copy.read_bytes() for copy in Path.cwd().glob("torn.*")]
     site.server.restart()
-    assert not repair_after_a_crash(site)
-    site.run(CRASH_CHECK)
+    site.run(CHECK)
     site.assert_intact(40)
+
+
+def test_repair_does_not_cut_off_the_work_since_an_earlier_crash(crashed):
+    file = crashed.crash_during_a_pipeline()
+    torn = file.read_bytes()
+    assert "Unexpected MULTI" in crashed.run(FIX.replace("FILE", str(file)), status=1)
+    assert file.read_bytes() == torn

@@ -253,8 +253,9 @@ def restricted(cleanup, executable, monkeypatch):
 
 def repair_default_user(master, replica, on_sentinel):
     page = "redis-default-user.md"
-    history, copy, rewrite, grant, reset = code_blocks(page, "Steps")
-    shells = {server: server.shell(page) for server in (master, replica)}
+    shared = "redis-aof-load-truncated.md"
+    (history, copy, rewrite, reset), (grant,) = code_blocks(shared, "Steps"), code_blocks(page, "Steps")
+    shells = {server: server.shell(shared) for server in (master, replica)}
 
     def commands(name):
         found = inline_code(page, "Steps", f"{name} [^`]+")
@@ -263,18 +264,18 @@ def repair_default_user(master, replica, on_sentinel):
     for server, run in shells.items():
         assert set(re.findall(r"dropped=\d+ torn=\w+", run(history))) == {"dropped=0 torn=no"}  # workers may continue
         run(copy)
+        run(rewrite)
         for command in commands("CONFIG SET"):
             run(f"redis-cli -h redis.example -e {command}")
             configure(server, "\n".join(re.findall(r"master\w+ \w+", command)))
     for command in commands("SENTINEL SET"):
         on_sentinel(f"{SENTINEL_CLI} {command}")
-    for block in (rewrite, grant):
-        for run in shells.values():
-            run(block)
+    for run in shells.values():
+        run(grant)
     for server, run in shells.items():
         save_default_user(server, *code_blocks(page, "Steps", "text"))
         run(reset)
-    shells[master](*code_blocks(page, "Check the result"))
+    shells[master](f"{code_blocks(shared, 'Check the result')[0]}'&replicas=0'")
     eventually(lambda: is_replicating(replica), "the replica logs in again", every=0.1)
 
 

@@ -25,7 +25,7 @@ _GROUPS: Final = {
         operations repair replace-namespace secure-namespace upgrade-zookeeper
         backup-sql freeze-sql move-sql move-by-replication switchover-postgres switchover-mysql backup-sqlite
         backup-redis move-redis switchover-sentinel redis-enable-aof redis-after-a-crash redis-restarted-empty
-        redis-default-user migrate-unencoded-names
+        redis-aof-load-truncated redis-default-user migrate-unencoded-names
         backup-files move-files recover-attributes
         backup-objects deleted-pointer
         restore-one-value forged-token upgrade-zkfence migrate-enum-names remove-zkfence

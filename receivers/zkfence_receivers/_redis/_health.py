@@ -13,20 +13,19 @@ from redis.exceptions import RedisClusterException, RedisError, ResponseError
 
 from .._health import RESOURCE, StoreReport
 from ._admin import named_masters, translated
-from ._durability import DurabilityOptions, failover_risk, mode, read_info, read_setting, read_settings
+from ._durability import DurabilityOptions, failover_risk, mode, read_info, read_settings
 from ._keys import Keys
-from ._library import OUTDATED, OUTDATED_BELOW, read_revision
+from ._library import NAME, REVISION, read_revision
 from ._protocol import Query
-from ._replay import REPLAY_UNCHECKED
 from ._server import ServerState
 from ._wire import CommandBatch, Steps, pack
 
 _MAX_SCANNED_KEYS: Final = 1000
 # Commands that can destroy marks. Workers should not be permitted to run them.
 _DANGEROUS: tuple[tuple[bytes, ...], ...] = ((b"FLUSHALL",), (b"CONFIG", b"SET", b"appendonly", b"no"), (b"SHUTDOWN",))
-_TORN_AOF: Final = (
-    "aof-load-truncated is on, so after a crash, the next restart can lose acknowledged changes. Choose a remedy in "
-    "`zkfence docs redis-after-a-crash`"
+_OUTDATED: Final = (
+    f"the function library {NAME} is outdated, so workers of this release use scripts, and other clients get its "
+    "faults. Run `zkfence receiver redis deploy URL` as a user who may load functions"
 )
 
 
@@ -79,7 +78,6 @@ class _Describe(Query[list[str]]):
         except ResponseError:
             revision = None
         hints = yield from _hints()
-        loads_torn_aof = (yield from read_setting("aof-load-truncated")) == "yes"
 
         # Change the report only after the last command, because these steps are repeated after a lost connection.
         report = self._report
@@ -88,16 +86,12 @@ class _Describe(Query[list[str]]):
         library = states.get(revision, f"revision {revision}")
         report.facts[self._name] = f"version {version}, {mode(info)}, {info.get('role', '?')}, functions: {library}"
         report.hints += self._named(*hints)
-        report.generic_hints += self._named(_TORN_AOF if loads_torn_aof else None)
+        risk = failover_risk(info, self._options.replicas or 0)
         report.warnings += self._named(
-            REPLAY_UNCHECKED if findings.may_not_probe and not findings.restart_loss else None,
-            failover_risk(info, self._options.replicas),
-            OUTDATED if revision and revision < OUTDATED_BELOW else None,
+            None if risk and any(risk in problem for problem in report.problems) else risk,
+            _OUTDATED if revision and revision < REVISION else None,
         )
-        if self._options.is_asserted:
-            return []
-        report.unknown += self._named(*(f"cannot read {text}" for text in findings.unknown), findings.restart_loss)
-        return self._named(*findings.problems)
+        return [] if self._options.is_asserted else self._named(*findings.problems)
 
     def _named(self, *texts: str | None) -> list[str]:
         return [f"{self._name}: {text}" for text in texts if text]

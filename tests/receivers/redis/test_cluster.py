@@ -360,7 +360,6 @@ def sentinel_setup() -> Iterator[LocalRedisSentinel]:
         yield sentinel_setup
 
 
-@pytest.mark.filterwarnings("ignore:this Redis master has replicas")
 def test_failover_is_followed_and_new_master_is_verified(sentinel_setup: LocalRedisSentinel) -> None:
     with sentinel_setup.client(socket_timeout=5, retry=Retry(NoBackoff(), 3)) as client:
         store = RedisReceiver(client, replicas=1, replicas_timeout=5)
@@ -373,7 +372,7 @@ def test_failover_is_followed_and_new_master_is_verified(sentinel_setup: LocalRe
             handle.write(b"two")
         with sentinel_setup.replica.client() as master:
             master.config_set("appendfsync", "always")
-        RedisReceiver(client).claim("r", stamp(8, holder="guid-b")).write(b"three")
+        RedisReceiver(client, replicas=0).claim("r", stamp(8, holder="guid-b")).write(b"three")
         with pytest.raises(StaleToken):
             handle.write(b"late")
         with sentinel_setup.replica.client() as master:

@@ -19,7 +19,7 @@ from zkfence_receivers.conformance import stamp
 
 from .tools.replicated_cluster import replicated_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:this Redis master has replicas")]
+pytestmark = pytest.mark.slow
 
 RESOURCES = ["b", "c", "a"]  # one in each shard, in order
 RECOVERY = 10.0  # seconds
@@ -46,7 +46,7 @@ class Worker:
         self.connect(cleanup, {"host": node.host, "port": node.port, "socket_timeout": TIMEOUT})
 
     def connect(self, cleanup, options):
-        self.store = RedisReceiver(cleanup.enter_context(RedisCluster(**options)))
+        self.store = RedisReceiver(cleanup.enter_context(RedisCluster(**options)), replicas=0)
 
     def append(self, resource, job):
         with zkfence.FencedLock(self.zk, resource, namespace=self.namespace) as grant:
@@ -77,7 +77,7 @@ class AsyncWorker(Worker):
         cleanup.callback(self.loop.close)
         client = redis.asyncio.RedisCluster(**options)
         cleanup.callback(lambda: self.loop.run_until_complete(client.aclose()))
-        self.store = aio.RedisReceiver(client)
+        self.store = aio.RedisReceiver(client, replicas=0)
 
     def append(self, resource, job):
         async def run():
@@ -146,7 +146,8 @@ def test_checks_and_delegates_find_new_master(shards, cleanup):
     """A check visits every master, and a delegate's change is never sent twice, so neither is retried like a claim."""
     shard = shards[0]
     checking, writing = (
-        RedisReceiver(cleanup.enter_context(RedisCluster(shard.master.host, shard.master.port))) for _ in range(2)
+        RedisReceiver(cleanup.enter_context(RedisCluster(shard.master.host, shard.master.port)), replicas=0)
+        for _ in range(2)
     )
     delegate = writing.claim(RESOURCES[0], stamp(7, None))
     assert checking.check() == "verified"

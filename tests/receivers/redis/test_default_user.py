@@ -1,17 +1,15 @@
-"""RedisReceiver and `zkfence receiver check` report a server that drops changes when it restarts, and no other."""
+"""RedisReceiver and `zkfence receiver check` refuse a server that drops changes when it restarts, and no other."""
 
 import asyncio
 import json
 import os
-import warnings
-from contextlib import contextmanager
 
 import pytest
 import redis.asyncio
 
 from tests.cli.tools.receiver_command import run
 from tests.tools.tiers import slow
-from zkfence_receivers import RedisReceiver, UnverifiedStore, aio
+from zkfence_receivers import RedisReceiver, UnsafeStore, aio
 from zkfence_receivers._redis._replay import is_affected
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster
@@ -26,14 +24,6 @@ FULL = "off ~* &* +@all"
 @pytest.fixture(params=["redis", *slow("valkey")])
 def executable(request):
     return valkey() if request.param == "valkey" else os.environ.get("ZKFENCE_REDIS_SERVER")
-
-
-@contextmanager
-def messages():
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", UnverifiedStore)
-        yield (found := [])
-    found += [str(each.message) for each in caught if each.category is UnverifiedStore]
 
 
 def run_jobs(store, client):
@@ -62,36 +52,41 @@ def check(url):
         ),
     ],
 )
-def test_warns_once_if_and_only_if_a_restart_loses_changes(executable, rules):
+def test_refused_if_and_only_if_a_restart_loses_changes(executable, rules):
     with NamedUsersRedis(rules, executable=executable) as server, server.client(db=3) as client:
-        store = RedisReceiver(client)
-        with messages() as found:
-            run_jobs(store, client)
+        run_jobs(RedisReceiver(client, durability="asserted"), client)
         status, report = check(f"{server.url}/3")
         server.restart()
         is_lost = client.get("sold") != b"3" or client.ttl("sold") < 0
         has_dropped = client.info()["unexpected_error_replies"] > 0
 
-    expected = ("unverified", 1, 3) if is_lost or has_dropped else ("verified", 0, 0)
-    assert (store.durability, len(found), status) == expected
-    for message in found + report["unknown"]:
+    assert status == (is_lost or has_dropped)
+    for message in report["problems"]:
         assert "loses acknowledged changes" in message
         assert "`zkfence docs redis-default-user`" in message
-        assert not any(advice in message for advice in ("asserted", "+@all"))
+        assert "+@all" not in message
 
 
 def reports(server, user="admin"):
-    """Return what a new receiver warns of, which `zkfence receiver check` must report too."""
-    with server.client(username=user) as client, messages() as found:
-        RedisReceiver(client).check()
-    (message,) = found
-    assert message.startswith("a restart of this Redis server loses acknowledged changes, or has already lost some. ")
+    """Return why a new receiver refuses the server, which `zkfence receiver check` must report too."""
+    with server.client(username=user) as client, pytest.raises(UnsafeStore) as caught:
+        RedisReceiver(client).claim("stock", Grant(9))
     status, report = check(server.url_of(user))
-    assert (status, [message in text for text in report["unknown"]]) == (3, [True])
+    [problem] = report["problems"]
+    message = problem.partition(": ")[2]
+    assert message.startswith("a restart of this Redis server loses acknowledged changes, or has already lost some. ")
+    assert (status, message in str(caught.value)) == (1, True)
     return message
 
 
-def test_warning_says_whether_a_restricted_server_has_already_dropped_commands():
+def test_restricted_server_is_not_told_to_change_a_setting_first():
+    """That procedure's rewrite would erase the only record of the dropped commands."""
+    with NamedUsersRedis("off", config={"aof-load-truncated": "yes"}) as server, server.client() as client:
+        skip_if_fixed(client)
+        assert "aof-load-truncated" not in reports(server)
+
+
+def test_error_says_whether_a_restricted_server_has_already_dropped_commands():
     with NamedUsersRedis("off") as server, server.client() as client:
         skip_if_fixed(client)
         run_jobs(RedisReceiver(client, durability="asserted"), client)
@@ -100,7 +95,7 @@ def test_warning_says_whether_a_restricted_server_has_already_dropped_commands()
         assert "has already dropped commands" in reports(server)
 
 
-def test_warning_blames_a_crash_if_the_default_user_is_unrestricted():
+def test_error_blames_a_crash_if_the_default_user_is_unrestricted():
     with NamedUsersRedis(FULL) as server, server.client() as client:
         skip_if_fixed(client)
         if "valkey_version" in client.info():
@@ -111,7 +106,7 @@ def test_warning_blames_a_crash_if_the_default_user_is_unrestricted():
             file.write(b"*1\r\n$5\r\nMULTI\r\n" * 2 + b"*1\r\n$4\r\nEXEC\r\n")
         server.restart()
         message = reports(server)
-        for words in ("likely cause is an earlier crash", "default user", "`zkfence docs redis-after-a-crash`"):
+        for words in ("likely cause is an earlier crash", "default user", "`zkfence docs redis-aof-load-truncated`"):
             assert words in message
 
         make_worker(client)
@@ -119,46 +114,20 @@ def test_warning_blames_a_crash_if_the_default_user_is_unrestricted():
         assert "an earlier crash or a restricted default user" in reports(server, "worker")
 
 
-def test_server_without_a_run_id_is_queried_until_it_denies_that():
-    class WithoutRunId(redis.Connection):
-        def read_response(self, *arguments, **options):
-            response = super().read_response(*arguments, **options)
-            if isinstance(response, bytes) and b"\nrun_id:" in response:
-                hidden.append(response)
-                return response.replace(b"\nrun_id:", b"\nother:")
-            return response
-
-    hidden = []
-    with NamedUsersRedis("off") as server, server.client() as admin:
-        skip_if_fixed(admin)
-        make_worker(admin)
-        with redis.Redis.from_url(server.url_of("worker"), connection_class=WithoutRunId) as client:
-            with pytest.warns(UnverifiedStore, match="restricted default user"):
-                assert RedisReceiver(client).check() == "unverified"
-            assert hidden
-
-            admin.execute_command("ACL", "SETUSER", "worker", "-acl|dryrun")
-            store, denials = RedisReceiver(client), []
-            for _ in range(2):
-                store.check()
-                denials.append(sum(entry["count"] for entry in admin.acl_log() if entry["object"] == "acl|dryrun"))
-            assert denials[0] == denials[1] > 0
-
-
 def test_default_user_without_access_to_the_database_is_reported():
     with NamedUsersRedis(f"{FULL} db=0", executable=valkey()) as server, server.client(db=3) as client:
         assert check(server.url)[0] == 0
-        assert check(f"{server.url}/3")[0] == 3
-        with pytest.warns(UnverifiedStore, match="default user"):
+        assert check(f"{server.url}/3")[0] == 1
+        with pytest.raises(UnsafeStore, match="default user"):
             RedisReceiver(client).check()
 
 
 @pytest.mark.parametrize("rules", ["off ~* +@all -select", *slow("off ~* +@all -set")])
-def test_documented_async_worker_is_warned_until_the_repair(rules):
+def test_documented_async_worker_is_refused_until_the_repair(rules):
     async def work():
         async with redis.asyncio.from_url(server.url_of("worker"), protocol=3, decode_responses=True) as client:
             store = aio.RedisReceiver(client)
-            with pytest.warns(UnverifiedStore, match="default user"):
+            with pytest.raises(UnsafeStore, match="default user"):
                 await store.claim("stock", Grant(1))
             assert store.durability == "unverified"
             admin.execute_command("ACL", "SETUSER", "default", *FULL.split())
@@ -170,38 +139,21 @@ def test_documented_async_worker_is_warned_until_the_repair(rules):
         asyncio.run(work())
 
 
-def test_worker_that_may_not_query_does_so_once_and_learns_of_a_loss_afterwards(executable):
-    with NamedUsersRedis("off", executable=executable) as server, server.client() as admin:
+def test_worker_that_may_not_query_the_default_user_is_refused(executable):
+    with NamedUsersRedis(FULL, executable=executable) as server, server.client() as admin:
         skip_if_fixed(admin)
-
-        def create_worker():
-            make_worker(admin)
-            admin.execute_command("ACL", "SETUSER", "worker", "-acl|dryrun")
-
-        def denials():
-            return sum(entry["count"] for entry in admin.acl_log() if entry["object"] == "acl|dryrun")
-
-        create_worker()
+        make_worker(admin)
+        admin.execute_command("ACL", "SETUSER", "worker", "-acl|dryrun")
         with server.client(**WORKER) as client:
             store = RedisReceiver(client)
+            with pytest.raises(UnsafeStore, match=r"default user's permissions.*\+acl\|dryrun"):
+                store.claim("report", Grant(1))
+            admin.execute_command("ACL", "SETUSER", "worker", "+acl|dryrun")
             store.claim("report", Grant(1)).write(b"data")
-            first = denials()
-            client.connection_pool.disconnect()
-            store.claim("report", Grant(2)).delete()
-            assert (store.check(), denials()) == ("verified", first)
-            status, report = check(server.url_of("worker"))
-            assert (status, ["An administrator" in text for text in report["warnings"]]) == (0, [True])
-
-            server.restart()
-            create_worker()
-            with pytest.warns(UnverifiedStore, match="default user"):
-                assert store.check() == "unverified"
-            assert check(server.url_of("worker"))[0] == 3
 
 
-@pytest.mark.parametrize("command", ["ACL", *slow("RESTORE")])
-def test_renamed_command_causes_no_warning(executable, command):
-    config = {"rename-command": f'{command} ""', "requirepass": "secret"}
+def test_renamed_command_is_not_taken_for_a_restriction(executable):
+    config = {"rename-command": 'RESTORE ""', "requirepass": "secret"}
     with LocalRedis(executable=executable, config=config) as server, server.client() as client:
         store = RedisReceiver(client)
         run_jobs(store, client)
@@ -209,36 +161,17 @@ def test_renamed_command_causes_no_warning(executable, command):
 
 
 @pytest.mark.slow
-def test_any_master_makes_a_cluster_unverified(executable):
+def test_any_master_fails_the_check_of_a_cluster(executable):
     with LocalRedisCluster(executable=executable) as cluster, cluster.client() as client:
         store = RedisReceiver(client)
         for node in cluster.nodes:
             with node.client() as admin:
                 skip_if_fixed(admin)
                 admin.execute_command("ACL", "SETUSER", "default", "-restore")
-                with messages() as found:
-                    assert store.check() == "unverified"
-                    for number in range(20):  # every master checks a new connection
-                        store.claim(f"r{number}", Grant(1))
-                assert (store.durability, len(found)) == ("unverified", int(node is cluster.nodes[0]))
-                assert check(cluster.nodes[0].url)[0] == 3
+                with pytest.raises(UnsafeStore, match="default user"):
+                    store.check()
+                assert check(cluster.nodes[0].url)[0] == 1
                 admin.execute_command("ACL", "SETUSER", "default", "+restore")
-            assert store.check() == "verified"
-
-
-@pytest.mark.slow
-def test_server_that_is_no_longer_a_master_does_not_count():
-    with LocalRedisCluster(masters=2) as cluster, cluster.client() as client:
-        kept, removed = cluster.nodes
-        with kept.client() as admin, removed.client() as other:
-            skip_if_fixed(admin)
-            other.execute_command("ACL", "SETUSER", "default", "-restore")
-            store = RedisReceiver(client)
-            with pytest.warns(UnverifiedStore):
-                assert store.check() == "unverified"
-            admin.execute_command("CLUSTER", "FORGET", other.execute_command("CLUSTER", "MYID"))
-            removed.kill()
-            admin.execute_command("CLUSTER", "ADDSLOTSRANGE", 8192, 16383)
             assert store.check() == "verified"
 
 

@@ -365,8 +365,8 @@ def test_documented_acl_user_works_with_client_options(server: LocalRedis, direc
 COMMANDS = ["get", "set", "mset", "del", "exists", "strlen", "type", "persist", "hmget", "hgetall"]
 
 
-@pytest.mark.parametrize("call", [["fcall"], ["fcall", "function|list"], ["evalsha", "eval"]])
-@pytest.mark.parametrize("probing", [["info", "config|get"], []], ids=["verified", "asserted"])
+@pytest.mark.parametrize("call", [["fcall", "function|list"], ["evalsha", "eval"]])
+@pytest.mark.parametrize("probing", [["info", "config|get", "acl|dryrun"], []], ids=["verified", "asserted"])
 def test_minimal_acl_permissions_are_sufficient(
     server: LocalRedis, direct: redis.Redis, call: list[str], probing: list[str]
 ) -> None:
@@ -391,8 +391,10 @@ def test_minimal_acl_permissions_are_sufficient(
 
 
 def test_minimal_acl_permissions_for_pipelines(server: LocalRedis, direct: redis.Redis) -> None:
+    checking = ["info", "config|get", "acl|dryrun"]
     undoing = ["dump", "restore", "memory|usage", "pexpiretime"]
-    words = [f"+{command}" for command in [*COMMANDS, "fcall", "info", "config|get", *undoing, "hincrby"]]
+    words = [f"+{command}" for command in [*COMMANDS, "fcall", "function|list", *checking, *undoing, "hincrby"]]
+    direct.function_load(LIBRARY, replace=True)
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", *words)
     with server.client(username="worker", password="secret") as client:
         handle = RedisReceiver(client).claim("r", stamp(7))

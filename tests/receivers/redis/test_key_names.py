@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from zkfence_receivers import MarkCorrupt, RedisReceiver, StaleToken, Stamp, StoreFailed, Token, UnverifiedStore
+from zkfence_receivers import MarkCorrupt, RedisReceiver, StaleToken, Stamp, StoreFailed, Token
 from zkfence_receivers.words import encode_component
 
 from .tools.documented import WORKER, make_worker
@@ -96,6 +96,7 @@ def test_resource_name_does_not_collide_with_its_encoded_form(client):
     assert len(client.keys()) == 4
 
 
-def test_warns_if_library_cannot_be_upgraded(server, client):
-    with server.client(**WORKER) as worker, pytest.warns(UnverifiedStore, match="redis deploy"):
-        RedisReceiver(worker).claim("user:42", stamp(7))
+def test_worker_that_cannot_upgrade_the_library_enforces_unencoded_marks(server, client):
+    assert fcall(client, "claim", "user:42", 7) == "admitted"
+    with server.client(**WORKER) as worker, pytest.raises(StaleToken):
+        RedisReceiver(worker).claim("user:42", stamp(6))

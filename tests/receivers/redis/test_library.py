@@ -21,7 +21,6 @@ from zkfence_receivers import (
     StoreFailed,
     Token,
     UnsafeStore,
-    UnverifiedStore,
 )
 from zkfence_receivers._redis._library import LIBRARY, REVISION
 from zkfence_receivers.conformance import stamp
@@ -110,25 +109,30 @@ def test_revision_10_is_replaced_if_permitted(client):
     assert code(client) == LIBRARY
 
 
-def test_revision_10_is_used_without_a_warning_if_upgrade_is_denied(server, client):
-    client.function_load(labelled(10))
+@pytest.mark.parametrize("rule", ["+function|list", "-function|list"])
+def test_scripts_are_used_if_an_older_library_cannot_be_replaced(server, client, rule):
+    client.function_load(labelled(REVISION - 1))
     make_worker(client)
+    client.execute_command("ACL", "SETUSER", "worker", rule)
     with server.client(**WORKER) as worker:
-        assert round_trips(RedisReceiver(worker))  # a warning would raise
-    assert calls(client, "eval") == calls(client, "evalsha") == 0
-    assert "outdated" not in check_as_worker(server)
-
-
-@pytest.mark.filterwarnings("ignore:the function library")
-def test_revision_9_is_reported_as_outdated_if_upgrade_is_denied(server, client):
-    client.function_load(labelled(9))
-    make_worker(client)
-    with server.client(**WORKER) as worker, pytest.warns(UnverifiedStore, match="outdated"):
         assert round_trips(RedisReceiver(worker))
-    assert "outdated" in check_as_worker(server)
+    assert calls(client, "fcall") == 0
+    assert ("outdated" in check_as_worker(server)) == rule.startswith("+")
 
 
-def test_revision_10_is_used_if_maxmemory_prevents_the_upgrade(client):
+def test_worker_that_may_not_run_scripts_needs_the_current_library(server, client):
+    client.function_load(labelled(REVISION - 1))
+    make_worker(client)
+    client.execute_command("ACL", "SETUSER", "worker", "-eval", "-evalsha")
+    with server.client(**WORKER) as worker:
+        store = RedisReceiver(worker)
+        with pytest.raises(StoreFailed, match=r"lacks a permission.*receiver redis deploy"):
+            round_trips(store)
+        assert run("redis", "deploy", server.url).status == 0
+        assert round_trips(store)
+
+
+def test_claims_work_if_maxmemory_prevents_the_upgrade(client):
     RedisReceiver(client).claim("r", stamp(7)).write(b"data")
     client.function_load(labelled(10), replace=True)
     client.config_set("maxmemory", 1)

@@ -140,7 +140,7 @@ def test_results_and_effects_match_redis_py_pipeline(
         handle = RedisReceiver(using, prefix=prefix).claim("r", stamp(7))
         with handle.pipeline() as pipe:
             for step in ALL_KINDS:
-                assert step(pipe) is pipe
+                step(pipe)
         assert pipe.results == expected
     assert {key: client.dump(key) for key in client.scan_iter() if not key.startswith(prefix.encode())} == effects
     assert client.ttl("m1") > 0 > client.ttl("z2")

@@ -1,4 +1,4 @@
-"""A read inside a pipeline has no value until the block exits."""
+"""A command inside a pipeline has no result until the block exits."""
 
 import asyncio
 
@@ -9,12 +9,23 @@ from zkfence_receivers import RedisReceiver, aio
 from zkfence_receivers.conformance import Grant
 
 # iter() stands for loops, list() and unpacking, which would never end if this test failed.
-USES = {"loop": iter, "reversed": reversed, "in": lambda members: b"order-3" in members}
+USES = {
+    "if": bool,
+    "comparison": lambda result: result != 1,
+    "int": int,
+    "float": float,
+    "text": lambda result: f"{result}",
+    "len": len,
+    "index": lambda result: result[0],
+    "loop": iter,
+    "reversed": reversed,
+    "in": lambda members: b"order-3" in members,
+}
 
 
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
 @pytest.mark.parametrize("mode", ["blocking", "asyncio"])
-def test_using_queued_read_as_collection_raises_and_discards_pipeline(server, mode, use):
+def test_using_queued_command_as_its_result_raises_and_discards_pipeline(server, mode, use):
     def job(pipe):
         assert pipe
         pipe.set("shipped", 1)
@@ -35,3 +46,10 @@ def test_using_queued_read_as_collection_raises_and_discards_pipeline(server, mo
         with pytest.raises(TypeError, match="read with a regular client"):
             run() if mode == "blocking" else asyncio.run(run_async())
         assert not client.exists("shipped")
+
+
+def test_commands_can_be_chained(server):
+    with server.client() as client, RedisReceiver(client).claim("orders", Grant(7)).pipeline() as pipe:
+        chained = pipe.set("n", 1).incr("n")
+        chained.incr("n")
+    assert pipe.results == chained.results == [True, 2, 3]

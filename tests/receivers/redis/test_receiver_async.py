@@ -32,7 +32,6 @@ from zkfence_receivers import (
     Token,
     Unfenced,
     UnsafeStore,
-    UnverifiedStore,
 )
 from zkfence_receivers.aio import RedisHandle, RedisReceiver
 from zkfence_receivers.conformance import stamp
@@ -191,22 +190,22 @@ def test_concurrent_writes_of_one_grant_are_serialized(server: LocalRedis, prefi
     with_client(server.port, test)
 
 
-def test_unsafe_server_is_rejected_and_unverifiable_server_warns() -> None:
+def test_unsafe_and_unverifiable_servers_are_rejected() -> None:
     async def refused(client: redis.asyncio.Redis) -> None:
         with pytest.raises(UnsafeStore, match="appendfsync is 'everysec'"):
             await RedisReceiver(client).claim("r", stamp(7))
         await RedisReceiver(client, durability="asserted").claim("r", stamp(7))
 
-    async def warned(client: redis.asyncio.Redis) -> None:
+    async def hidden(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client)
-        with pytest.warns(UnverifiedStore):
-            await (await store.claim("r", stamp(7))).write(b"")
-        assert store.durability == "unverified"
+        with pytest.raises(UnsafeStore, match="cannot read appendfsync"):
+            await store.claim("r", stamp(7))
+        assert (store.durability, await store.mark("r")) == ("unverified", None)
 
     with LocalRedis(config={"appendfsync": "everysec"}) as server:
         with_client(server.port, refused)
     with LocalRedis(config={"rename-command": 'CONFIG ""'}) as server:
-        with_client(server.port, warned)
+        with_client(server.port, hidden)
 
 
 def test_settings_are_rechecked_after_restart() -> None:
@@ -296,13 +295,12 @@ def test_receiver_works_across_successive_event_loops(kind: str, prefix: str, re
         assert await handles[0].read() == b"data"
 
     def jobs() -> None:
-        handles = asyncio.run(claim(RedisReceiver(client(), prefix=prefix)))
+        handles = asyncio.run(claim(RedisReceiver(client(), prefix=prefix, replicas=0)))
         for _ in range(2):
             asyncio.run(write(handles))
 
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)  # connections of a closed event loop cannot be closed
-        warnings.filterwarnings("ignore", "this Redis master has replicas")
         jobs()
         gc.collect()
 
@@ -382,7 +380,6 @@ def test_cluster_works_with_older_redis_py(
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:this Redis master has replicas")
 def test_requests_follow_sentinel_failover(sentinel_setup: LocalRedisSentinel) -> None:
     async def run() -> None:
         sentinel = Sentinel([("127.0.0.1", sentinel_setup.port)])  # type: ignore[no-untyped-call]
@@ -392,7 +389,7 @@ def test_requests_follow_sentinel_failover(sentinel_setup: LocalRedisSentinel) -
             handle = await store.claim("r", stamp(7))
             await handle.write(b"one")
             await asyncio.to_thread(sentinel_setup.fail_over)
-            new = RedisReceiver(client)
+            new = RedisReceiver(client, replicas=0)
             await (await new.claim("r", stamp(8, holder="guid-b"))).write(b"two")
             with pytest.raises(StaleToken):
                 await handle.write(b"late")

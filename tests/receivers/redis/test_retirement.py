@@ -237,7 +237,6 @@ def test_user_who_cannot_read_floors_is_rejected(backend: Backend, store: RedisR
             worker.claim("r", stamp(FLOOR)).write(b"current")
 
 
-@pytest.mark.filterwarnings("ignore:the function library")
 def test_outdated_library_is_not_used_if_floors_are_unreadable(server: LocalRedis, client: redis.Redis) -> None:
     retire(RedisReceiver(client))
     client.function_load(EARLIER, replace=True)
@@ -274,7 +273,6 @@ def test_outdated_library_is_not_used_once_floors_exist(
         store.claim("r", stamp(FLOOR))
 
 
-@pytest.mark.filterwarnings("ignore:the function library")
 def test_outdated_library_blocks_retirement(server: LocalRedis, client: redis.Redis) -> None:
     client.function_load(EARLIER)
     add_user(client, "~*", "-function|load")

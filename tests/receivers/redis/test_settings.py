@@ -1,19 +1,23 @@
-"""RedisReceiver rejects servers with unsafe durability settings and warns about settings it cannot read."""
+"""RedisReceiver rejects servers whose durability settings are unsafe or hidden, but still reads from them."""
 
 from __future__ import annotations
 
 import os
-import warnings
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 import redis
+import redis.asyncio
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from tests.tools.tiers import slow
 from tests.tools.waiting import eventually
-from zkfence_receivers import RedisReceiver, Stamp, StoreFailed, Token, UnsafeStore, UnverifiedStore
+from zkfence_receivers import ReceiverError, RedisReceiver, Stamp, StoreFailed, Token, UnsafeStore, aio
 from zkfence_receivers._redis import _durability
 from zkfence_receivers.testing import LocalRedis
 
@@ -24,6 +28,7 @@ SAFE = {
     "appendonly": "yes",
     "appendfsync": "always",
     "no-appendfsync-on-rewrite": "no",
+    "aof-load-truncated": "no",
     "maxmemory-policy": "noeviction",
 }
 
@@ -55,6 +60,7 @@ def test_first_request_verifies_durable_server(client: redis.Redis) -> None:
         ("appendfsync", "everysec"),
         ("appendfsync", "no"),
         ("no-appendfsync-on-rewrite", "yes"),
+        ("aof-load-truncated", "yes"),
         ("maxmemory-policy", "allkeys-lru"),
     ],
 )
@@ -71,6 +77,7 @@ def test_unsafe_setting_is_rejected_with_fix_in_message(client: redis.Redis, set
         assert ("erases all existing keys" in message) == (setting == "appendonly")
         assert ("free disk space" in message) == (setting == "appendonly")
         assert ("Only after the append-only file has been written" in message) == (setting == "appendfsync")
+        assert ("zkfence docs redis-aof-load-truncated" in message) == (setting == "aof-load-truncated")
         assert [name for name in SAFE if f"{name} is" in message] == [setting]
     assert client.dbsize() == 0
     client.config_set(setting, SAFE[setting])
@@ -163,19 +170,73 @@ def test_asserted_durability_skips_verification(client: redis.Redis) -> None:
     assert store.durability == "asserted"
 
 
-@pytest.mark.parametrize("forbidden", [["-config"], ["-info", "-config"]])
-def test_unreadable_settings_warn_once(server: LocalRedis, client: redis.Redis, forbidden: list[str]) -> None:
+@pytest.mark.parametrize("forbidden", [["-config"], ["-info"], ["-info", "-config", "-client"]])
+def test_hidden_settings_are_refused_unless_asserted(server, client, forbidden):
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", "+@all", *forbidden)
     with server.client(username="worker", password="secret") as worker:
         store = RedisReceiver(worker)
-        with pytest.warns(UnverifiedStore, match="appendfsync") as caught:
-            handle = store.claim("r", STAMP)
-        assert len(caught) == 1
-        assert "asserted" in str(caught[0].message)
-        assert store.durability == "unverified"
-        with warnings.catch_warnings():
-            warnings.simplefilter("error")
-            handle.write(b"data")  # must not warn again
+        with pytest.raises(UnsafeStore, match=r"cannot read .* Grant .*asserted"):
+            store.claim("r", STAMP)
+        assert (store.durability, client.dbsize()) == ("unverified", 0)
+        RedisReceiver(worker, durability="asserted").claim("r", STAMP).write(b"data")
+
+
+@pytest.mark.parametrize("rules", ["+fcall", *slow("-fcall")])
+def test_refused_server_stays_readable(server, client, rules):
+    RedisReceiver(client).claim("r", STAMP).write(b"data")
+    client.config_set("aof-load-truncated", "yes")
+    client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", "+@all", rules)
+    client.function_flush()
+    with server.client(username="worker", password="secret") as reader:
+        store = RedisReceiver(reader)
+        assert store.snapshot("r").open("rb").read() == b"data"
+        with pytest.raises(UnsafeStore):  # the read has not vouched for its connection
+            store.claim("r", replace(STAMP, token=Token(8)))
+    assert (
+        subprocess.check_output([Path(sys.executable).with_name("zkfence"), "get", "r", "--store", server.url])
+        == b"data"
+    )
+
+
+def test_change_checks_the_server_after_a_read_found_its_functions_gone(client):
+    """Behind a proxy, a connection outlives its server, and the missing library is the only sign of that."""
+    handle = RedisReceiver(client).claim("r", STAMP)
+    client.function_flush()
+    client.config_set("appendfsync", "everysec")
+    assert handle.read() is None
+    with pytest.raises(UnsafeStore, match="appendfsync"):
+        handle.write(b"data")
+
+
+def test_server_without_an_append_only_file_is_not_sent_to_the_rewrite(client):
+    client.config_set("appendonly", "no", "aof-load-truncated", "yes")
+    with pytest.raises(UnsafeStore, match="CONFIG SET aof-load-truncated no") as caught:
+        RedisReceiver(client).check()
+    assert "docs redis-aof-load-truncated" not in str(caught.value)
+
+
+@pytest.mark.parametrize("durability", ["verify", "asserted"])
+def test_selected_database_is_refused(server, client, durability):
+    with server.client() as selected, server.client(db=3) as configured:
+        selected.select(3)
+        store = RedisReceiver(selected, durability=durability)
+        for _ in range(2):
+            with pytest.raises(ReceiverError, match="Pass db="):
+                store.claim("r", STAMP)
+        assert client.info("keyspace") == {}
+        RedisReceiver(configured, durability=durability).claim("r", STAMP).write(b"data")
+        assert selected.get("zkfence:{r}:data") == b"data"
+
+
+@pytest.mark.parametrize(("base", "receiver"), [(redis.Redis, RedisReceiver), (redis.asyncio.Redis, aio.RedisReceiver)])
+def test_only_a_subclass_that_overrides_execute_command_is_refused(monkeypatch, base, receiver):
+    class Prefixing:
+        def execute_command(self, *words, **options): ...
+
+    with pytest.raises(TypeError, match=r"bypass Prefixing\.execute_command"):
+        receiver(type("Client", (Prefixing, base), {})())
+    monkeypatch.setattr(base, "execute_command", Prefixing.execute_command)  # as tracing libraries do
+    assert receiver(type("Client", (base,), {})()).prefix == "zkfence"
 
 
 def test_unsafe_setting_is_detected_without_config_permission(server: LocalRedis, client: redis.Redis) -> None:
@@ -190,15 +251,11 @@ def test_unsafe_setting_is_detected_without_config_permission(server: LocalRedis
             RedisReceiver(worker).claim("r", STAMP)
 
 
-def test_managed_service_without_config_is_unverified() -> None:
+def test_managed_service_without_config_needs_asserted_durability() -> None:
     with LocalRedis(config={"rename-command": 'CONFIG ""'}) as server, server.client() as client:
-        store = RedisReceiver(client)
-        with pytest.warns(UnverifiedStore, match="appendfsync, no-appendfsync-on-rewrite"):
-            store.claim("r", STAMP).write(b"data")
-        assert store.durability == "unverified"
-        with warnings.catch_warnings():
-            warnings.simplefilter("error")
-            RedisReceiver(client, durability="asserted").claim("s", STAMP)
+        with pytest.raises(UnsafeStore, match="appendfsync, no-appendfsync-on-rewrite"):
+            RedisReceiver(client).claim("r", STAMP)
+        RedisReceiver(client, durability="asserted").claim("r", STAMP).write(b"data")
 
 
 def test_settings_are_rechecked_after_restart() -> None:

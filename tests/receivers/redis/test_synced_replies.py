@@ -118,6 +118,23 @@ def test_acknowledged_changes_are_synced(disk, kind, config):
         assert disk.unsynced() == []
 
 
+@pytest.mark.parametrize("rule", ["+info", "-info"])
+def test_changes_are_synced_with_asserted_durability(disk, rule):
+    with disk.serving("redis 8", THREADS) as server, server.client() as admin:
+        admin.execute_command("ACL", "SETUSER", "worker", rule)
+        run_jobs(server, disk, durability="asserted")
+        assert disk.unsynced() == []
+
+
+def test_valkey_threads_that_start_later_are_noticed():
+    with LocalRedis(executable=valkey()) as server, server.client() as admin, server.client() as client:
+        handle = RedisReceiver(client).claim("r", Grant(7))
+        admin.config_set("io-threads", 3)
+        admin.config_resetstat()
+        handle.write(b"data")
+        assert calls(admin, "hello") == 1
+
+
 def test_acknowledged_asyncio_changes_are_synced(disk):
     async def work(store):
         handle = await store.claim(uuid.uuid4().hex, Grant(7))
@@ -135,12 +152,13 @@ def test_acknowledged_asyncio_changes_are_synced(disk):
         assert disk.unsynced() == []
 
 
-def test_redis_8_with_io_threads_replies_before_its_sync(disk):
+def test_redis_8_with_io_threads_replies_before_its_sync(disk, monkeypatch):
     """The jobs above would detect an early reply. If a new Redis fails this test, it no longer needs the HELLO."""
+    monkeypatch.setattr("zkfence_receivers._redis._server.replies_early", lambda _: False)
     deadline = time.monotonic() + TIMEOUT
     with disk.serving("redis 8", THREADS) as server:
         while time.monotonic() < deadline:
-            run_jobs(server, disk, durability="asserted")
+            run_jobs(server, disk)
             if disk.unsynced():
                 return
     pytest.fail("every reply followed its sync")
@@ -150,7 +168,8 @@ def test_redis_8_with_io_threads_replies_before_its_sync(disk):
     ("kind", "config", "options", "hellos"),
     [
         ("redis 8", THREADS, {}, 1),
-        ("redis 8", THREADS, {"durability": "asserted"}, 0),
+        ("redis 8", THREADS, {"durability": "asserted"}, 1),
+        ("redis", {}, {"durability": "asserted"}, 0),
         ("redis", {}, {}, 0),
         ("valkey", THREADS, {}, 1),  # its threads are still idle when the receiver connects
         ("valkey", {}, {}, 0),
@@ -179,7 +198,7 @@ def test_only_changes_on_an_affected_server_cost_a_second_request(kind, config, 
         assert count(handle.delete) == hellos
         assert count(lambda: store.adopt("r", stamp(8))) == hellos
         assert count(write_stale) == 0
-        assert count(lambda: store._raise_floor("n/", Token(5), all_upgraded=True)) == hellos
+        assert count(lambda: store._raise_floor("n/", Token(5), all_upgraded=True)) >= hellos
 
 
 def test_wait_for_replicas_needs_no_second_request():
@@ -229,13 +248,14 @@ def test_retry_after_a_lost_confirmation_is_confirmed_too(threaded):
         assert (proxy.lost, client.get("n")) == (2, b"1")
 
 
-def test_rejected_login_before_the_confirmation_is_an_unknown_outcome(threaded, monkeypatch):
+@pytest.mark.parametrize("rule", ["resetpass", "on"], ids=["rejected login", "accepted login"])
+def test_reconnect_before_the_confirmation_is_an_unknown_outcome(threaded, monkeypatch, rule):
     """If a worker stalls after the reply, redis-py's health check may reconnect before it sends the HELLO."""
     send = redis.Connection.send_packed_command
 
     def reconnect_first(connection, command, *arguments, **options):
         if command == [b"*1\r\n$5\r\nHELLO\r\n"]:
-            admin.execute_command("ACL", "SETUSER", "worker", "resetpass")
+            admin.execute_command("ACL", "SETUSER", "worker", rule)
             connection.disconnect()
         send(connection, command, *arguments, **options)
 

@@ -1,4 +1,4 @@
-"""Receivers and both check commands warn about replicas that writes do not wait for."""
+"""A master with replicas needs ``replicas=``, because a failover loses the writes that did not wait for them."""
 
 import asyncio
 import json
@@ -13,9 +13,9 @@ from tests.cli.tools.receiver_command import run
 from tests.tools.waiting import eventually
 from zkfence.cli._app import app
 from zkfence.testing import MemoryZooKeeper
-from zkfence_receivers import RedisReceiver, UnverifiedStore, aio
+from zkfence_receivers import RedisReceiver, UnsafeStore, UnverifiedStore, aio
 from zkfence_receivers.conformance import stamp
-from zkfence_receivers.testing import LocalRedis
+from zkfence_receivers.testing import LocalRedis, LocalRedisSentinel
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -25,42 +25,63 @@ def client(server):
         yield client
 
 
-@pytest.mark.parametrize("first", ["check", "mark", "size"])
-def test_receiver_warns_once_on_any_first_call(client, first):
+def test_receiver_without_replicas_argument_reads_but_changes_nothing(client):
+    RedisReceiver(client, replicas=0).claim("report", stamp(7)).write(b"data")
     store = RedisReceiver(client)
-
-    def work():
-        getattr(store, first)(*([] if first == "check" else ["r"]))
-        store.claim(first, stamp(7))
-
-    with pytest.warns(UnverifiedStore, match="replicas=1"):
-        work()
-    store.check()
+    for attempt in (store.check, lambda: store.claim("report", stamp(8))):
+        with pytest.raises(UnsafeStore, match=r"Set replicas=1 .* set replicas=0"):
+            attempt()
+        assert store.snapshot("report").open("rb").read() == b"data"
+    assert store.mark("report").token == 7
 
 
-def test_async_receiver_warns(server):
+def test_async_receiver_is_refused(server):
     async def work():
         async with redis.asyncio.Redis.from_url(server.url) as client:
             await aio.RedisReceiver(client).claim("r", stamp(7))
 
-    with pytest.warns(UnverifiedStore, match="replicas=1"):
+    with pytest.raises(UnsafeStore, match="replicas=1"):
         asyncio.run(work())
 
 
-@pytest.mark.parametrize("options", [{"replicas": 1}, {"durability": "asserted"}])
+@pytest.mark.parametrize("options", [{"replicas": 1}, {"replicas": 0}, {"durability": "asserted"}])
 def test_no_warning_if_replicas_is_set_or_durability_is_asserted(client, options):
     RedisReceiver(client, **options)._check_settings()
 
 
-def test_both_check_commands_warn(server):
-    result = run("check", server.url)
-    assert result.status == 0
-    assert "WARNING" in result.stdout
-    assert "is durable and accepts claims" not in result.stdout
-    assert "replicas=1" in json.loads(run("check", server.url, "--json").stdout)["warnings"][0]
+def test_replica_that_is_attached_later_stops_no_running_worker():
+    with LocalRedis() as master, master.client() as client:
+        store = RedisReceiver(client)
+        handle = store.claim("r", stamp(7))
+        with LocalRedis(config={"replicaof": f"{master.host} {master.port}"}):
+            eventually(lambda: client.info()["connected_slaves"] == 1, "the replica is connected")
+            client.connection_pool.disconnect()
+            with pytest.warns(UnverifiedStore, match="replicas=1"):
+                handle.write(b"data")
+            assert store.check() == "verified"  # without a second warning
+
+
+@pytest.mark.slow
+def test_sentinel_client_is_refused_while_its_replica_is_down():
+    with LocalRedisSentinel() as watched, watched.client() as client:
+        watched.replica.kill()
+        eventually(lambda: not client.info()["connected_slaves"], "the replica is gone")
+        with pytest.raises(UnsafeStore, match="Sentinel failover"):
+            RedisReceiver(client).claim("r", stamp(7))
+        RedisReceiver(client, replicas=0).claim("r", stamp(7)).write(b"data")
+
+
+def test_both_check_commands_fail_until_the_risk_is_accepted(server):
+    refused, accepted = (run("check", server.url + query, "--json") for query in ("", "?replicas=0"))
+    assert (refused.status, accepted.status) == (1, 0)
+    for result, kind in ((refused, "problems"), (accepted, "warnings")):
+        report = json.loads(result.stdout)
+        [message] = report["problems"] + report["warnings"]
+        assert "replicas=1" in message
+        assert report[kind] == [message]
     with MemoryZooKeeper() as zookeeper:
-        output = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, server.url]).output
-    assert any("replicas=1" in line and "warning" in line.lower() for line in output.splitlines()), output
+        result = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, server.url])
+    assert (result.exit_code, "replicas=1" in result.output) == (1, True)
 
 
 @contextmanager
@@ -100,7 +121,7 @@ def test_backup_does_not_count_as_a_replica(master):
 def test_replica_counts_during_its_first_sync(master):
     with LocalRedis(config={"replicaof": f"{master.host} {master.port}"}), master.client() as client:
         eventually(lambda: client.info()["connected_slaves"] == 2, "the replica waits for the snapshot")
-        with pytest.warns(UnverifiedStore, match="replicas=1"):
+        with pytest.raises(UnsafeStore, match="replicas=1"):
             RedisReceiver(client).check()
 
 
@@ -108,7 +129,7 @@ def test_replica_counts_during_its_first_sync(master):
 def test_only_the_replica_counts_between_two_backups(master):
     with LocalRedis(config={"replicaof": f"{master.host} {master.port}"}), master.client() as client:
         eventually(lambda: client.info()["connected_slaves"] == 2, "the replica waits for the snapshot")
-        with running_backup(master), pytest.warns(UnverifiedStore, match="replicas=1"):
+        with running_backup(master), pytest.raises(UnsafeStore, match="replicas=1"):
             RedisReceiver(client).check()
 
 
@@ -124,5 +145,5 @@ def test_online_replica_without_a_tcp_port_counts():
         admin.replicaof(master.host, master.port)
         eventually(lambda: client.info().get("slave0", {}).get("state") == "online", "the replica is online")
         assert client.info()["slave0"]["port"] == 0
-        with pytest.warns(UnverifiedStore, match="replicas=1"):
+        with pytest.raises(UnsafeStore, match="replicas=1"):
             RedisReceiver(client).check()
