@@ -74,7 +74,8 @@ def test_check_reports_redis_out_of_memory(server):
 def test_check_reports_missing_permission_on_one_cluster_node() -> None:
     with LocalRedisCluster(masters=2, config={"cluster-node-timeout": 60_000}) as cluster:
         url = f"redis://{','.join(f'{node.host}:{node.port}' for node in cluster.nodes)}?cluster=true"
-        assert run("check", url).status == 0
+        url += "&durability=asserted"  # otherwise a restricted default user is itself the problem
+        assert run("check", url).status == 3
         for node in cluster.nodes:
             with node.client() as admin:
                 admin.execute_command("ACL", "SETUSER", "default", "-set")

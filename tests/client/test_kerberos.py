@@ -103,6 +103,8 @@ def hosts(kdc):
     config = {"authProvider.1": "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"}
     options = [f"-Djava.security.auth.login.config={jaas}", f"-Djava.security.krb5.conf={kdc.files}/krb5.conf"]
     with LocalEnsemble(durable=False, config=config, jvm_options=options) as ensemble:
+        with zkfence.connect(ensemble.hosts) as client:
+            client.ensure_path("/zkfence")  # a login without an ACL does not create it
         yield ensemble.hosts
 
 

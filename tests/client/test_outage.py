@@ -18,7 +18,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionDropped
 from kazoo.protocol.connection import _CONNECTION_DROP, _SESSION_EXPIRED
 from kazoo.protocol.states import KazooState
-from kazoo.security import make_digest_acl
+from kazoo.security import CREATOR_ALL_ACL, make_digest_acl
 
 import zkfence
 from tests.tools.proxy import Proxy
@@ -113,7 +113,7 @@ def test_reconnects_to_restored_server_requiring_authentication(monkeypatch, tmp
     options = [f"-Djava.security.auth.login.config={jaas}"]
     with LocalEnsemble(config=config, jvm_options=options) as ensemble, Proxy(ensemble.hosts) as proxy:
         [server] = ensemble.nodes
-        client = connect(proxy.address, session_timeout=50.0, **logins[scheme])
+        client = connect(proxy.address, session_timeout=50.0, acl=CREATOR_ALL_ACL, **logins[scheme])
         session, lock = client.client_id, FencedLock(client, "a")
         with lock:
             backup = shutil.copytree(server.folder / "data", server.folder / "backup")

@@ -60,7 +60,7 @@ def test_error_does_not_mention_fips_mode_without_digest_md5(strict):
 @pytest.mark.slow
 def test_check_names_fips_mode_if_server_rejects_correct_password(tmp_path):
     with sasl_server(tmp_path, {}) as ensemble:
-        runner = CliRunner(env={"ZKFENCE_ZK_SASL": "DIGEST-MD5:worker:secret"})
+        runner = CliRunner(env={"ZKFENCE_ZK_SASL": "DIGEST-MD5:worker:secret", "ZKFENCE_ACL": "auth::cdrwa"})
         result = runner.invoke(app, ["check", "--zk", ensemble.hosts, "--timeout", "60"])
     if result.exit_code == 0:
         pytest.skip("this server accepts DIGEST-MD5 by default: make test-current")

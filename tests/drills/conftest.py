@@ -14,12 +14,9 @@ from zkfence.testing import LocalEnsemble
 from ..receivers.redis.tools.wire import valkey
 from ..tools.fresh_servers import postgres as postgres
 from ..tools.fresh_servers import zookeeper as zookeeper
-
-pytest.register_assert_rewrite("tests.drills.tools")
-
-from .tools.bank import Bank  # noqa: E402
-from .tools.ledgers import Ledger, PostgresLedger  # noqa: E402
-from .tools.new_servers import ZooKeeper  # noqa: E402
+from .tools.bank import Bank
+from .tools.ledgers import Ledger, PostgresLedger
+from .tools.new_servers import ZooKeeper
 
 
 @pytest.fixture(scope="module")

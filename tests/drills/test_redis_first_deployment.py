@@ -96,7 +96,7 @@ def test_master_and_replica_keep_every_key_through_restart(cleanup, executable, 
         eventually(lambda: replica.client.info()["master_link_status"] == "up", "the replica is synchronized")
 
     wait_for_replica()
-    check = f"zkfence receiver check {master.server.url}"
+    check = f"zkfence receiver check {master.server.url}?replicas=0"
     advice = " ".join(master.run(check, status=1).split())
 
     with writer(master.server) as (visits, errors):

@@ -17,8 +17,6 @@ from .tools.procedures import code_blocks, inline_code
 from .tools.redis_sites import SecuredSite
 from .tools.redis_steps import configure, shell_for, turn_on_aof
 
-pytestmark = pytest.mark.filterwarnings("ignore:this Redis master has replicas")
-
 PAGE = "switchover-sentinel.md"
 SUSPEND, PAUSE, ROLE, RESUME, STATUS = code_blocks(PAGE, "Steps")
 DOWN_AFTER = 2  # seconds
@@ -59,7 +57,7 @@ class Site:
         self.sentinels = [start(Sentinel, config) for _ in range(3)]
         hosts = ",".join(f"{each.host}:{each.port}" for each in self.sentinels)
         # With the default timeout, workers would still wait for the paused master while a wrong procedure loses writes.
-        self.ledger = RedisLedger(f"redis://{hosts}/0?sentinel=mymaster&socket_timeout=3", old.client)
+        self.ledger = RedisLedger(f"redis://{hosts}/0?sentinel=mymaster&replicas=0&socket_timeout=3", old.client)
         self.ledger.create()
 
     def run(self, server, block, **options):
@@ -202,7 +200,7 @@ def test_sentinel_does_not_undo_restore(site):
     for replica in site.replicas:
         replica.restart()
     site.wait_until_synchronized(site.replicas)
-    run(check)
+    run(f"{check}?replicas=2")
 
     assert site.reports_master(site.old)
     for server in (*site.replicas, site.old):
@@ -248,7 +246,8 @@ def restricted(cleanup, executable, monkeypatch):
     }
     on_sentinel = shell_for(cleanup.enter_context(Sentinel(config=config)), executable, Path.cwd())
     eventually(lambda: "slaves=1" in on_sentinel(STATUS), "discovery ends")
-    return master, replica, on_sentinel, RedisLedger(f"{master.worker_url(port)}&sentinel=mymaster", replica.admin)
+    url = f"{master.worker_url(port)}&sentinel=mymaster&durability=asserted"  # like workers from before the check
+    return master, replica, on_sentinel, RedisLedger(url, replica.admin)
 
 
 def repair_default_user(master, replica, on_sentinel):
@@ -279,7 +278,6 @@ def repair_default_user(master, replica, on_sentinel):
     eventually(lambda: is_replicating(replica), "the replica logs in again", every=0.1)
 
 
-@pytest.mark.filterwarnings("ignore::zkfence_receivers.UnverifiedStore")
 def test_failover_after_repair_of_default_user_loses_no_transfer(restricted, open_bank):
     master, replica, on_sentinel, ledger = restricted
     run = master.shell(PAGE)

@@ -197,6 +197,7 @@ def test_asyncpg_ssl_option_is_enforced(zkfence_postgres: LocalPostgres) -> None
 def test_mysql_accepts_sqlalchemy_urls(zkfence_mariadb: LocalMariaDB, scheme: str) -> None:
     for open_store in (open_receiver, zkfence_receivers.MySQLReceiver):
         with open_store(zkfence_mariadb.url.replace("mysql", scheme, 1)) as store:
+            store.migrate()
             assert store.check()
 
 
@@ -213,6 +214,7 @@ def test_mysql_accepts_durations_and_password_file(zkfence_mariadb: LocalMariaDB
     secret_file.write_text(zkfence_mariadb.password)
     url = zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")
     with open_receiver(f"{url}&lock_timeout=1m&charset=utf8mb4&password_file={secret_file}") as store:
+        store.migrate()
         assert store.check()
 
 
@@ -221,6 +223,7 @@ def test_mysql_strips_newline_from_password_variable(
 ) -> None:
     monkeypatch.setenv("MYSQL_PWD", f"{zkfence_mariadb.password}\n")
     with open_receiver(zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")) as store:
+        store.migrate()
         assert store.check()
 
 

@@ -26,9 +26,10 @@ _NETTY = "/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar"  #
 _REDIS = f"""
     appendonly yes
     appendfsync always
+    aof-load-truncated no
     repl-diskless-sync-delay 0
     masterauth {SECRET}-admin
-    user worker on >{SECRET}@redis ~reports:* +@all -@dangerous +info +config|get
+    user worker on >{SECRET}@redis ~reports:* +@all -@dangerous +info +config|get +acl|dryrun
 """
 
 

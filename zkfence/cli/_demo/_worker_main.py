@@ -15,6 +15,8 @@ import threading
 from collections.abc import Callable
 from typing import IO, Any, Final, TypeAlias
 
+from kazoo.security import OPEN_ACL_UNSAFE
+
 from zkfence import FencedLock, Grant, Stamp, ZkfenceError
 from zkfence._config._settings import load
 from zkfence._connect import open_client
@@ -132,7 +134,8 @@ def main() -> None:
         open_store(config.store) as store,
         open_client(load(settings, environment=config.use_environment)) as zk,
     ):
-        lock = FencedLock(zk, config.lock, namespace=config.namespace, info=config.name)
+        acl = zk.default_acl or OPEN_ACL_UNSAFE  # the namespace is temporary, so a login need not have an ACL
+        lock = FencedLock(zk, config.lock, namespace=config.namespace, info=config.name, acl=acl)
         handler = CommandHandler(config, lock, store)
         _respond(responses, {"done": True})
         while (command := json.loads(commands.get()))["do"] != "leave":
