@@ -13,6 +13,7 @@ import time
 import uuid
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from queue import SimpleQueue
@@ -24,7 +25,17 @@ from urllib3.connection import HTTPConnection
 from urllib3.exceptions import ProtocolError
 
 import zkfence
-from zkfence import ForkedError, GrantReleased, LockLost, LockTimeout, NoAnswer, NotConnected, WouldDeadlock, events
+from zkfence import (
+    ForkedError,
+    GrantReleased,
+    LockError,
+    LockLost,
+    LockTimeout,
+    NoAnswer,
+    NotConnected,
+    WouldDeadlock,
+    events,
+)
 from zkfence._session._lease import now
 from zkfence.etcd import EtcdClient, EtcdFailed, EtcdGrant, EtcdLock
 from zkfence.testing import LocalEtcd
@@ -639,6 +650,19 @@ def test_key_of_other_program_blocks_acquisition(lock: EtcdLock, etcd: EtcdClien
     call_etcd(etcd, "kv/put", key=b64encode(key.encode()).decode(), value=b64encode(value.encode()).decode())
     assert lock.try_acquire() is None
     eventually_raises(LockTimeout, f"another program, with the key {key}", lambda: lock.acquire(timeout=0.1))
+
+
+@pytest.mark.parametrize(
+    ("version", "members", "is_safe"),
+    [("3.4.20", 1, False), ("3.4.21", 1, True), ("3.5.4", 1, False), ("3.5.4", 3, True), ("3.5.40", 1, True)],
+)
+def test_single_server_that_can_repeat_a_revision_is_refused(zkfence_etcd, monkeypatch, version, members, is_safe):
+    answers = {"maintenance/status": {"version": version}, "cluster/member/list": {"members": [{}] * members}}
+    with EtcdClient(zkfence_etcd.endpoint) as client:
+        ask = client.ask
+        monkeypatch.setattr(client, "ask", lambda name, *rest, **more: answers.get(name) or ask(name, *rest, **more))
+        with nullcontext() if is_safe else pytest.raises(LockError, match=r"Upgrade to 3\.4\.21"):
+            unique_lock(client).acquire().release()
 
 
 def test_etcd_error_message_is_propagated(etcd: EtcdClient) -> None:
