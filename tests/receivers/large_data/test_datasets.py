@@ -192,9 +192,17 @@ def test_object_at_stage_path_prevents_commit(backend, store, dataset):
 @pytest.mark.parametrize("backend", ["xattr", "obstore", *slow("s3")], indirect=True)
 def test_write_after_commit_with_keep_path_is_detected(backend, store, dataset):
     stage = commit(backend, dataset, OLD, keep_path=True)
-    backend.put(f"{stage.path}/extra", b"late")
-    with pytest.warns(RuntimeWarning, match="extra.*did not include every file"):
+    for name in ("day=1/part-0.idx", ".cache"):  # a reader's files
+        backend.put(f"{stage.path}/{name}", b"index")
+    with pytest.warns(RuntimeWarning, match="cache.*did not include every file"):
         assert contents(store.snapshot("sales")) == OLD
+    backend.put(f"{stage.path}/extra", b"late")
+    with pytest.warns(RuntimeWarning, match="extra"):
+        snapshot = store.snapshot("sales")
+    with pytest.raises(StoreFailed, match=r"'?extra'? in .* Read snapshot\.files"):
+        os.fspath(snapshot.path)
+    with snapshot.open("rb", file=snapshot.files[-1]) as file:
+        assert (len(snapshot.files), file.read()) == (len(OLD), b"one")
     backend.put(f"{stage.path}/day=1/part-0", b"ONE")
     with suppress(FileNotFoundError):
         os.utime(f"{stage.path}/day=1/part-0", (0, 0))  # File timestamps have a coarse resolution.
@@ -269,3 +277,9 @@ def test_file_mode_applies_to_files_and_parent_directories(backend, file_mode, d
         assert path.stat().st_mode & 0o777 == file_mode
         modes = {each.stat().st_mode & 0o033 for each in path.parents if each.is_relative_to(backend.root)}
         assert modes == {directory_bits}
+
+
+@on_files
+def test_snapshot_ignores_a_temporary_file_that_disappears(store, dataset, monkeypatch):
+    monkeypatch.setattr(Path, "iterdir", lambda path, listing=Path.iterdir: [*listing(path), path / "gone.tmp"])
+    assert contents(store.snapshot("sales")) == OLD
