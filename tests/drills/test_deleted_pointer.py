@@ -6,7 +6,7 @@ from urllib.parse import quote
 import pytest
 
 import zkfence
-from zkfence_receivers import MarkCorrupt, S3Receiver, StaleToken, Unfenced
+from zkfence_receivers import MarkCorrupt, S3Receiver, StaleToken
 
 from .tools.procedures import Operator, code_blocks, inline_code
 
@@ -109,20 +109,15 @@ def test_bodies_behind_a_page_of_delete_markers_are_saved(drill):
     assert len(drill.save(options)) == 2
 
 
-@pytest.mark.parametrize("error", [MarkCorrupt, Unfenced])
-def test_chosen_value_is_recovered(drill, error):
-    if error is Unfenced:
+@pytest.mark.parametrize("has_original", [False, True])
+def test_chosen_value_is_recovered(drill, has_original):
+    if has_original:
         drill.put(f"reports/{NAME}", b"original")
     stale = drill.write_values()
     drill.put(f"{drill.base}/body/{drill.store.mark(NAME).token:019d}-{9:016d}-{0:016x}", b"uncommitted")
     drill.delete_pointer()
-    with drill.lock as grant, pytest.raises(error) as raised:
-        drill.store.claim(NAME, grant)
-    assert ADVICE in str(raised.value)
-    if error is Unfenced:
-        raised.match(r"If zkfence has never written it, [^.]* adopt\(\).* object store")
-        preview = f"zkfence receiver adopt s3://my-bucket/reports {NAME} --lock id/{NAME} --dry-run"
-        assert "outdated" in drill.operator.run(preview)
+    with drill.lock as grant, pytest.raises(MarkCorrupt, match=ADVICE):
+        drill.store.adopt(NAME, grant)
     *_, committed, uncommitted = drill.save()
 
     drill.follow("Recovering a single value", version=committed)

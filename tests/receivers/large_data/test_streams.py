@@ -199,3 +199,17 @@ def test_subclass_payload_transform_applies_to_streams(tmp_path):
     with UppercaseReceiver(tmp_path).claim("r", Grant(5)).open("w") as file:
         file.write("quiet")
     assert (tmp_path / "r").read_text() == "QUIET"
+
+
+@pytest.mark.parametrize("backend", ["obstore", *slow("s3")], indirect=True)
+@pytest.mark.parametrize("size", [3, 2**20])
+def test_object_that_was_changed_from_outside_cannot_be_read_to_its_end(backend, store, handle, size):
+    with handle.open("wb") as file:
+        file.write(LARGE[:size])
+    with handle.open("rb") as file:
+        file.seek(-2, os.SEEK_END)
+        assert (file.read(), file.seek(0), file.read()) == (LARGE[size - 2 : size], 0, LARGE[:size])
+    backend.put(store.snapshot("r").path, bytes(size))
+    for source in (handle, store.snapshot("r")):
+        with source.open("rb") as file, pytest.raises(StoreFailed, match="bypassed"):
+            shutil.copyfileobj(file, io.BytesIO())

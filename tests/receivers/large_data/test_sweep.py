@@ -14,7 +14,7 @@ from zkfence_receivers import ObjectStoreReceiver, StoreFailed
 from zkfence_receivers.conformance import Grant, stamp
 
 from ..object_store.tools.google import google
-from .tools.backends import Obstore, commit, contents
+from .tools.backends import Files, Obstore, commit, contents
 
 in_memory = pytest.mark.parametrize("backend", ["obstore"], indirect=True)
 on_files_and_in_memory = pytest.mark.parametrize("backend", ["xattr", "obstore"], indirect=True)
@@ -227,3 +227,27 @@ def test_undeletable_directory_markers_do_not_affect_commits_or_cleanup():
         commit(backend, store.claim_dataset("r", Grant(8)), {"a": b"last"})
         assert [data for key, (data, _) in server.objects.items() if key.endswith("/a")] == [b"last"]
         assert store.sweep("r") == 0
+
+
+def test_directory_beside_a_stage_is_kept_until_its_holder_is_stale(tmp_path):
+    with Files(tmp_path).open(retention=0) as store:
+        with store.claim_dataset("r", Grant(1)).stage() as stage:
+            (work := Path(f"{stage.path}.tmp")).mkdir()
+            (work / "a").write_bytes(b"rows")
+            store.sweep("r")
+            (work / "a").rename(f"{stage.path}/a")
+        store.claim_dataset("r", Grant(2))
+        store.sweep("r")
+        assert (contents(store.snapshot("r")), work.exists()) == ({"a": b"rows"}, False)
+
+
+def test_stage_that_cannot_be_listed_does_not_stop_the_sweep():
+    with google() as server:
+        backend = Obstore(server.store())
+        for data in (b"expired", b"current"):
+            stage = commit(backend, backend.open().claim_dataset("r", Grant(2)), {"a": data})
+        abandoned = f"{stage.path.removeprefix('gs://bucket/').rpartition('/')[0]}/{1:019d}-{0:016d}-{0:016x}"
+        server.objects[f"{abandoned}/day=1//a"] = (b"abandoned", 1)
+        with pytest.raises(StoreFailed):
+            backend.open(retention=0).sweep("r")
+        assert [data for key, (data, _) in server.objects.items() if key.endswith("/a")] == [b"current", b"abandoned"]

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from tests.tools.nginx import LocalNginx
-from zkfence_receivers import S3Receiver, UnverifiedStore
+from zkfence_receivers import S3Receiver, UnsafeStore
 
 from .test_minio import TestCluster, TestOneDrive  # noqa: F401  # they run with the fixtures below
 from .tools.bucket import Bucket
@@ -59,11 +59,11 @@ def test_one_drive_is_verified_behind_nginx(server):
     assert check_behind_nginx(server) == "verified"
 
 
-def test_cluster_warns_behind_nginx(cluster_server):
-    with pytest.warns(UnverifiedStore, match="this MinIO"):
-        assert check_behind_nginx(cluster_server) == "unverified"
+def test_cluster_is_refused_behind_nginx(cluster_server):
+    with pytest.raises(UnsafeStore, match="this MinIO"):
+        check_behind_nginx(cluster_server)
 
 
-def test_redirected_console_causes_only_a_warning(server):
-    with pytest.warns(UnverifiedStore, match="this MinIO .* redirected"):
-        assert check_behind_nginx(server, "location /minio { return 302 /login; }") == "unverified"
+def test_minio_with_a_redirected_health_endpoint_is_refused(server):
+    with pytest.raises(UnsafeStore, match=r"this MinIO .* redirected"):
+        check_behind_nginx(server, "location /minio { return 302 /login; }")

@@ -138,6 +138,15 @@ class TestBuckets:
             handle.write(b"after")
         assert bucket.data() == b"before"
 
+    def test_transition_of_marks_is_rejected_because_it_may_lead_to_a_cloud_tier(self, bucket):
+        def add_rule(parsed, http_response, **_):
+            http_response.status_code = 200
+            parsed["Rules"] = [{"ID": "cool", "Status": "Enabled", "Transitions": [{"StorageClass": "COOL"}]}]
+
+        bucket.client.meta.events.register("after-call.s3.GetBucketLifecycleConfiguration", add_rule)
+        with pytest.raises(UnsafeStore, match="cloud tier"):
+            bucket.receiver().check()
+
     def test_asserted_durability_accepts_versioning(self, bucket, release):
         only_on_20(release)
         bucket.set_versioning()

@@ -93,3 +93,10 @@ def test_throttled_renewal_is_retried(bucket, worker):
     fail_before_pointer_is_sent(worker, UNAVAILABLE)
     worker.store.apply_stamped("r", b"new", stamp(8))
     assert (bucket.data(), worker.failures) == (b"new", [])
+
+
+def test_renewal_that_returns_expired_credentials_changes_nothing(worker, bucket):
+    worker.failures.append((200, GRANTED.format(datetime.now(UTC) - timedelta(minutes=5))))
+    with pytest.raises(StoreFailed, match="still expired"):
+        worker.store.apply_stamped("r", b"new", stamp(8))
+    assert bucket.data() == b"old"

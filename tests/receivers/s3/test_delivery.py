@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from botocore.awsrequest import AWSPreparedRequest, AWSResponse
 
-from zkfence_receivers import OutcomeUnknown, StaleToken, StoreBusy, StoreFailed
+from zkfence_receivers import OutcomeUnknown, StaleToken, StoreFailed
 from zkfence_receivers._object_store._pointer import HISTORY
 from zkfence_receivers.testing import LocalMoto
 
@@ -224,13 +224,39 @@ def test_retry_after_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -
     assert moto.data() == b"new"
 
 
-def test_persistent_conflicts_raise_store_busy(moto: Bucket, wire: Wire) -> None:
+def test_persistent_conflicts_leave_the_outcome_unknown(moto: Bucket, wire: Wire) -> None:
+    """The conflicting write can be a proxy's earlier attempt of the same request."""
     moto.store.apply_stamped("r", b"old", stamp(7))
     zero_timeout = moto.receiver(durability="asserted", timeout=0)
-    with wire.intercept("PutObject", POINTER, *[FAULTS["409"]] * 99), pytest.raises(StoreBusy):
+    with wire.intercept("PutObject", POINTER, *[FAULTS["409"]] * 99), pytest.raises(OutcomeUnknown):
         zero_timeout.apply_stamped("r", b"new", stamp(8))
-    assert (moto.data(), len(moto.bodies())) == (b"old", 1)
-    assert moto.pointer()["mark"]["token"] == "7"
+    assert (moto.data(), len(moto.bodies()), moto.pointer()["mark"]["token"]) == (b"old", 2, "7")
+
+
+def test_write_that_a_proxy_resent_keeps_its_body_if_the_pointer_is_unreadable(moto: Bucket, wire: Wire) -> None:
+    moto.store.apply_stamped("r", b"old", stamp(7))
+    with (
+        wire.intercept("PutObject", POINTER, forward_then(wire, wire.send)),
+        wire.intercept("GetObject", POINTER, lambda _: None, time_out),
+        pytest.raises(OutcomeUnknown),
+    ):
+        moto.store.apply_stamped("r", b"new", stamp(8))
+    assert moto.data() == b"new"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_resent", "error"), [(True, OutcomeUnknown), (False, StaleToken)])
+def test_conflict_after_many_claims_is_stale_unless_the_write_was_applied(moto, wire, other, is_resent, error):
+    moto.store.apply_stamped("r", b"old", stamp(7))
+
+    def many():
+        for op in range(1, HISTORY + 2):
+            other.store.claim("r", stamp(9, op))
+
+    handler = forward_then(wire, wire.send, many) if is_resent else respond_after(wire.send, many)
+    with wire.intercept("PutObject", POINTER, handler), pytest.raises(error):
+        moto.store.apply_stamped("r", b"new", stamp(8))
+    assert moto.data() == (b"new" if is_resent else b"old")
 
 
 @pytest.mark.parametrize(

@@ -1,16 +1,13 @@
-"""Names and the cluster warning on a model of MinIO. check_minio.py runs the two classes on real servers."""
+"""Names and the refusal of a cluster on a model of MinIO. check_minio.py runs the two classes on real servers."""
 
-import re
-import warnings
 from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 from botocore.awsrequest import AWSResponse
 
-from tests.tools.pages import page_path
 from tests.tools.tiers import slow
-from zkfence_receivers import MarkCorrupt, UnverifiedStore
+from zkfence_receivers import MarkCorrupt, UnsafeStore, UnverifiedStore
 
 from .tools.bucket import Bucket, stamp
 from .tools.models import imitate_minio
@@ -33,11 +30,6 @@ def cluster(zkfence_moto):
     yield from model(zkfence_moto, drives=3)
 
 
-def filter_as_documented():
-    [statement] = re.findall(r"`(warnings\.filterwarnings.*?)`", page_path("s3.md").read_text())
-    exec(statement, {"warnings": warnings})
-
-
 class TestOneDrive:
     def test_is_verified_without_a_warning(self, single):
         assert single.receiver().check() == "verified"
@@ -50,33 +42,21 @@ class TestOneDrive:
 
 
 class TestCluster:
-    def test_warns_once_and_is_usable(self, cluster):
+    def test_is_refused_unless_asserted_but_stays_readable(self, cluster):
+        cluster.receiver(durability="asserted").claim("r", stamp(1)).write(b"data")
         store = cluster.receiver()
-        with pytest.warns(UnverifiedStore, match=r"^this MinIO .* stale"):
-            handle = store.claim("r", stamp(1))
-        handle.write(b"data")
-        assert (store.durability, cluster.data()) == ("unverified", b"data")
+        with pytest.raises(UnsafeStore, match=r"this MinIO .* stale.*asserted"):
+            store.claim("r", stamp(2))
+        with store.snapshot("r").open("rb") as file:
+            assert (file.read(), store.mark("r").token) == (b"data", 1)
 
-    def test_warns_a_client_that_may_not_list(self, cluster):
+    def test_is_refused_for_a_client_that_may_not_list(self, cluster):
         def send_anonymously(request, **_):
             del request.headers["Authorization"]
 
         cluster.client.meta.events.register("before-send.s3.ListObjectsV2", send_anonymously)
-        with pytest.warns(UnverifiedStore, match="this MinIO"):
+        with pytest.raises(UnsafeStore, match="this MinIO"):
             cluster.receiver()._check_settings()
-
-    @pytest.mark.parametrize("shown", ["the lifecycle rules", "this MinIO"])
-    def test_filter_for_one_warning_does_not_hide_the_other(self, cluster, shown):
-        with (
-            closing(Wire(cluster.client)) as wire,
-            wire.intercept("GetBucketLifecycleConfiguration", "", lambda _: error_response(403, "AccessDenied")),
-            warnings.catch_warnings(record=True, action="always", category=UnverifiedStore) as caught,
-        ):
-            filter_as_documented() if "lifecycle" in shown else warnings.filterwarnings("ignore", "the lifecycle rules")
-            assert cluster.receiver().check() == "unverified"
-        [message] = [str(each.message) for each in caught]
-        assert message.startswith(shown)
-        assert ("asserted" in message) == ("lifecycle" in shown)
 
 
 def page(status, body=b"<html>Rejected<br></html>", **headers):
@@ -93,7 +73,7 @@ def assert_job_warns(bucket, message):
 @pytest.mark.parametrize(
     "respond", [time_out, page(302, Location="/login"), page(200)], ids=["timeout", "redirect", "no quorum header"]
 )
-def test_unreadable_health_endpoint_causes_a_warning(single, respond):
+def test_minio_with_an_unreadable_health_endpoint_is_refused(single, respond):
     requests = []
 
     def proxy(request, **_):
@@ -104,7 +84,8 @@ def test_unreadable_health_endpoint_causes_a_warning(single, respond):
 
     for operation in ("GetObject", "HeadBucket"):
         single.client.meta.events.register(f"before-send.s3.{operation}", proxy)
-    assert_job_warns(single, r"^this MinIO .* /minio/health/cluster is unreadable")
+    with pytest.raises(UnsafeStore, match=r"this MinIO .* /minio/health/cluster is unreadable"):
+        single.receiver().claim("r", stamp(1))
     assert len(requests) == 1
 
 

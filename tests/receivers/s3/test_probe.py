@@ -7,7 +7,7 @@ import time
 import warnings
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -315,3 +315,45 @@ def test_unreadable_lifecycle_rules_warn_once(moto: Bucket, wire: Wire) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         store.claim("r", stamp(7))
+
+
+def test_pointer_with_an_expiry_date_is_rejected_but_stays_readable(moto):
+    def add_expiry(parsed, **_):
+        parsed["Expiration"] = 'expiry-date="Fri, 23 Dec 2050 00:00:00 GMT", rule-id="tidy"'
+
+    store = moto.receiver()
+    handle = store.claim("r", stamp(7))
+    handle.write(b"old")
+    moto.client.meta.events.register("after-call.s3.GetObject", add_expiry)
+    for change in (lambda: handle.write(b"new"), moto.receiver().check):
+        with pytest.raises(UnsafeStore, match=r"removes marks.*tidy"):
+            change()
+    with moto.receiver().snapshot("r").open("rb") as file:
+        assert file.read() == b"old"
+
+
+@pytest.mark.parametrize(("release", "is_safe"), [("4.09", True), ("4.18", False), ("4.23", False), ("4.24", True)])
+def test_lifecycle_rules_are_rejected_if_seaweedfs_may_hide_earlier_ones(moto, set_rule, release, is_safe):
+    def imitate(parsed, **_):
+        parsed["ResponseMetadata"]["HTTPHeaders"]["server"] = f"SeaweedFS 30GB {release}"
+
+    set_rule(Filter={"Prefix": "elsewhere/"})
+    moto.client.meta.events.register("after-call.s3.GetBucketLifecycleConfiguration", imitate)
+    with nullcontext() if is_safe else pytest.raises(UnsafeStore, match="delete-bucket-lifecycle"):
+        moto.receiver().check()
+    moto.client.delete_bucket_lifecycle(Bucket=moto.name)
+    assert moto.receiver().check() == "verified"
+
+
+def test_proxy_that_caches_missing_objects_is_rejected(moto):
+    missing = set()
+
+    def remember(request, **_):
+        if request.url in missing or (response := wire.send(request)).status_code == 404:
+            missing.add(request.url)
+            return error_response(404, "NoSuchKey")
+        return response
+
+    moto.client.meta.events.register("before-send.s3.GetObject", remember)
+    with closing(Wire(moto.client)) as wire, pytest.raises(UnsafeStore):
+        moto.receiver().check()
