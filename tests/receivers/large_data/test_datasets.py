@@ -197,16 +197,16 @@ def test_write_after_commit_with_keep_path_is_detected(backend, store, dataset):
     with pytest.warns(RuntimeWarning, match="cache.*did not include every file"):
         assert contents(store.snapshot("sales")) == OLD
     backend.put(f"{stage.path}/extra", b"late")
-    with pytest.warns(RuntimeWarning, match="extra"):
+    with pytest.warns(RuntimeWarning, match="2 more"):
         snapshot = store.snapshot("sales")
-    with pytest.raises(StoreFailed, match=r"'?extra'? in .* Read snapshot\.files"):
+    with pytest.raises(StoreFailed, match=r"'?extra'? in .* read snapshot\.files"):
         os.fspath(snapshot.path)
     with snapshot.open("rb", file=snapshot.files[-1]) as file:
         assert (len(snapshot.files), file.read()) == (len(OLD), b"one")
     backend.put(f"{stage.path}/day=1/part-0", b"ONE")
     with suppress(FileNotFoundError):
         os.utime(f"{stage.path}/day=1/part-0", (0, 0))  # File timestamps have a coarse resolution.
-    with pytest.warns(RuntimeWarning, match="part-0"):
+    with pytest.warns(RuntimeWarning, match="3 more"):
         store.snapshot("sales")
     backend.put(f"{stage.path}/day=1/part-0", b"longer")
     with pytest.raises(StoreFailed, match="part-0"):

@@ -13,13 +13,15 @@ import shutil
 import sys
 import tarfile
 import zipfile
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from types import SimpleNamespace
 
 import pytest
 
 from zkfence_receivers import MemoryReceiver
 from zkfence_receivers.conformance import Grant
 
+save_pickle = pickle.dump
 ARCHIVES = {
     "gzip": lambda file: gzip.open(file, "wb"),
     "gzip text": lambda file: gzip.open(file, "wt"),
@@ -50,6 +52,16 @@ def handle(request):
     sys.settrace(before)
 
 
+def discard(writer):
+    """Let the writer fail on the closed stream now, and not in its finalizer."""
+    inner = getattr(writer, "buffer", None) or getattr(writer, "fileobj", None)
+    for each in (writer, inner):
+        if isinstance(each, gzip.GzipFile):
+            each.fileobj = io.BytesIO()  # after a failure, its own buffer would fail again in a finalizer
+    with suppress(ValueError):
+        writer.close()
+
+
 def is_refused():
     return pytest.raises(ValueError, match=r"has not finished.*Nothing was changed")
 
@@ -59,6 +71,7 @@ def is_refused():
 def test_writer_must_be_closed_inside_the_block(handle, kind, mode):
     with is_refused(), handle.open(mode) as file:
         writer = WRITERS[kind](file)
+    discard(writer)
     assert handle.read() == b"old"
     with handle.open(mode) as file, WRITERS[kind](file) as writer:
         assert writer
@@ -66,11 +79,16 @@ def test_writer_must_be_closed_inside_the_block(handle, kind, mode):
 
 
 @pytest.mark.parametrize("kind", ARCHIVES)
-def test_open_archive_is_refused_although_no_variable_holds_the_file(handle, kind):
+def test_open_archive_is_refused_although_the_file_is_unnamed_or_closed(handle, kind):
     with is_refused(), handle.open("wb") as file:
         file = ARCHIVES[kind](file)
+    discard(file)
     with is_refused(), ExitStack() as stack:
         file = ARCHIVES[kind](stack.enter_context(handle.open("wb")))
+    discard(file)
+    with is_refused(), handle.open("wb") as file, file:
+        writer = ARCHIVES[kind](file)
+    discard(writer)
     assert handle.read() == b"old"
 
 
@@ -113,10 +131,12 @@ def test_table_writer_must_finish_inside_the_block(handle, kind):
     with is_refused(), handle.open("w+b") as file:
         write(abandoned := start(file))
     assert handle.read() == b"old"
-    abandoned.is_open = False  # ParquetWriter would otherwise write from its finalizer
+    if kind == "parquet":
+        abandoned.is_open = False  # it would otherwise write from its finalizer
     with handle.open("w+b") as file:
         write(writer := start(file))
         finish(writer)
+        file.seek(0)
     assert count(io.BytesIO(handle.read())) == 2
 
 
@@ -157,10 +177,11 @@ def test_ordinary_streams_do_not_scan_the_heap(monkeypatch):
     [
         lambda handle: shutil.copyfileobj(io.BytesIO(bytes(2**20)), handle),
         lambda handle: pickle.dump([bytes(2**20)], handle),
+        lambda handle: save_pickle(1, handle),
         lambda handle: pickle.Pickler(handle).dump("small"),
-        lambda handle: gzip.GzipFile(fileobj=handle, mode="wb"),
+        lambda handle: bz2.open(handle, "wb").close(),
     ],
-    ids=["shutil", "pickle", "Pickler", "gzip"],
+    ids=["shutil", "pickle", "alias", "Pickler", "bz2"],
 )
 def test_handle_is_not_a_file(handle, write):
     with pytest.raises(TypeError, match=r"handle\.open\('wb'\)"):
@@ -171,5 +192,6 @@ def test_handle_is_not_a_file(handle, write):
 def test_whole_pickles_can_be_written(handle):
     buffer, dump = io.BytesIO(), handle.write
     pickle.dump(1, buffer), handle.write(buffer.getvalue())
-    dump(pickle.dumps(2))
+    dump(pickle.dumps(1))
+    dump(SimpleNamespace(dump=pickle.dumps).dump(2))
     assert pickle.loads(handle.read()) == 2

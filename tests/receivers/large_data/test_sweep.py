@@ -244,8 +244,9 @@ def test_directory_beside_a_stage_is_kept_until_its_holder_is_stale(tmp_path):
 def test_stage_that_cannot_be_listed_does_not_stop_the_sweep():
     with google() as server:
         backend = Obstore(server.store())
+        dataset = backend.open().claim_dataset("r", Grant(2))
         for data in (b"expired", b"current"):
-            stage = commit(backend, backend.open().claim_dataset("r", Grant(2)), {"a": data})
+            stage = commit(backend, dataset, {"a": data})
         abandoned = f"{stage.path.removeprefix('gs://bucket/').rpartition('/')[0]}/{1:019d}-{0:016d}-{0:016x}"
         server.objects[f"{abandoned}/day=1//a"] = (b"abandoned", 1)
         with pytest.raises(StoreFailed):
