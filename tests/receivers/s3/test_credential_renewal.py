@@ -8,6 +8,7 @@ import boto3
 import pytest
 from botocore.awsrequest import AWSResponse
 from botocore.config import Config
+from botocore.credentials import RefreshableCredentials
 from botocore.exceptions import ClientError
 
 from tests.tools.lossy_proxy import Proxy
@@ -95,8 +96,12 @@ def test_throttled_renewal_is_retried(bucket, worker):
     assert (bucket.data(), worker.failures) == (b"new", [])
 
 
-def test_renewal_that_returns_expired_credentials_changes_nothing(worker, bucket):
-    worker.failures.append((200, GRANTED.format(datetime.now(UTC) - timedelta(minutes=5))))
-    with pytest.raises(StoreFailed, match="still expired"):
-        worker.store.apply_stamped("r", b"new", stamp(8))
+def test_renewal_that_returns_expired_credentials_changes_nothing(bucket, monkeypatch):
+    def renew():
+        return {"access_key": "dummy", "secret_key": "dummy", "token": "dummy", "expiry_time": "2000-01-01T00:00:00Z"}
+
+    with monkeypatch.context() as patch, pytest.raises(StoreFailed, match="still expired"):  # noqa: PT012
+        expired = RefreshableCredentials.create_from_metadata(renew(), renew, "test")
+        patch.setattr(bucket.client._request_signer, "_credentials", expired)
+        bucket.store.apply_stamped("r", b"new", stamp(8))
     assert bucket.data() == b"old"

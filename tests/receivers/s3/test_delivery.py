@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from botocore.awsrequest import AWSPreparedRequest, AWSResponse
 
-from zkfence_receivers import OutcomeUnknown, StaleToken, StoreFailed
+from zkfence_receivers import OutcomeUnknown, StaleToken, StoreBusy, StoreFailed
 from zkfence_receivers._object_store._pointer import HISTORY
 from zkfence_receivers.testing import LocalMoto
 
@@ -162,6 +162,15 @@ def test_token_is_rechecked_after_write_conflict(moto: Bucket, wire: Wire, other
     with wire.intercept("PutObject", POINTER, race), pytest.raises(StaleToken):
         moto.store.apply_stamped("r", b"late", stamp(10))
     assert (moto.data(), len(moto.bodies())) == (b"new", 1)
+
+
+@pytest.mark.parametrize(("token", "error"), [(9, StaleToken), (8, StoreBusy)])
+def test_conflict_after_the_timeout_is_reported_as_stale_if_it_is(moto, wire, other, token, error):
+    moto.store.apply_stamped("r", b"old", stamp(7))
+    race = respond_after(lambda _: None, lambda: other.store.claim("r", stamp(token)))
+    with wire.intercept("PutObject", POINTER, race), pytest.raises(error):
+        moto.receiver(durability="asserted", timeout=0).apply_stamped("r", b"new", stamp(8, 2))
+    assert (moto.data(), len(moto.bodies())) == (b"old", 1)
 
 
 def test_interrupted_first_write_does_not_block_claims(moto: Bucket, wire: Wire) -> None:
