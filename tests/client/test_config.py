@@ -85,7 +85,7 @@ def named_as_ignored(**arguments):
     except ValueError as error:
         message = str(error)
     assert "s3:cret" not in message
-    return re.findall(r"ZKFENCE_\w+", message.partition("although")[0])
+    return re.findall(r"ZKFENCE_\w+", message.partition(". Pass")[0])
 
 
 def test_explicit_hosts_are_refused_beside_variables_that_they_would_ignore(monkeypatch):
@@ -95,6 +95,17 @@ def test_explicit_hosts_are_refused_beside_variables_that_they_would_ignore(monk
     monkeypatch.delenv("ZKFENCE_ZK")
     with pytest.raises(ValueError, match="would ignore ZKFENCE_NAMESPACE"):
         zkfence.connect("127.0.0.1:1")
+
+
+def test_explicit_hosts_are_refused_beside_a_chroot_unless_they_name_their_own(monkeypatch, zkfence_ensemble):
+    for name in [each for each in os.environ if each.startswith("ZKFENCE_")]:
+        monkeypatch.delenv(name)
+    hosts = zkfence_ensemble.hosts
+    monkeypatch.setenv("ZKFENCE_ZK", f"{hosts.replace('127.0.0.1', 'localhost')}/teams")
+    with pytest.raises(ValueError, match=r"ignore the chroot.*Stop them all"):
+        zkfence.connect(hosts)
+    with zkfence.connect(f"{hosts}/"), zkfence.connect(hosts, namespace="/zkfence"):
+        pass
 
 
 def test_variables_of_other_servers_cause_only_a_warning(caplog):
@@ -115,7 +126,7 @@ def test_variables_of_other_servers_cause_only_a_warning(caplog):
 def test_misspelt_variable_is_refused(monkeypatch, name, meant):
     monkeypatch.delenv(meant, raising=False)
     monkeypatch.setenv(name, "1")
-    with pytest.raises(ValueError, match=f"^{name} is not a setting: rename it to {meant}$"):
+    with pytest.raises(ValueError, match=f"^{name} is not a setting: set {meant} instead"):
         load({}, environment=True)
 
 
