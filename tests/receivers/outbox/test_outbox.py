@@ -10,6 +10,7 @@ import time
 import tracemalloc
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -248,7 +249,7 @@ def test_unawaited_coroutine_counts_as_failure(env: OutboxEnv) -> None:
 
 
 def test_future_of_another_library_is_not_reported_as_unsent(env):
-    """Such a future, as kafka-python's, stands for a call that may already be in flight."""
+    """Such a future, as Twisted's, stands for a call that may already be in flight."""
 
     class Pending:
         def __await__(self):
@@ -258,6 +259,33 @@ def test_future_of_another_library_is_not_reported_as_unsent(env):
     env.relay(lambda entry: Pending())
     [failed] = env.outbox.failed()
     assert "the outcome is unknown" in str(failed.error)
+
+
+@pytest.mark.parametrize(
+    ("response", "is_sent"),
+    [
+        (SimpleNamespace(status_code=503), False),
+        (SimpleNamespace(status=404), False),
+        (SimpleNamespace(status_code=202), True),
+        (SimpleNamespace(status="queued"), True),
+    ],
+)
+def test_http_error_response_counts_as_failure(env, response, is_sent):
+    env.add(b"mail")
+    env.relay(lambda entry: response)
+    assert len(env.outbox.failed()) != is_sent
+
+
+def test_kafka_future_counts_as_delivered_only_on_success(env):
+    class Future(SimpleNamespace):
+        add_errback = None
+
+        def get(self, timeout):
+            return int(self.body)
+
+    env.add(b"7", b"not a number")
+    env.relay(lambda entry: Future(body=entry.body))
+    assert [entry.body for entry in env.outbox.failed()] == [b"not a number"]
 
 
 def test_send_callback_returning_generator_counts_as_failure(env):
