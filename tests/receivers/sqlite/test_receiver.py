@@ -510,3 +510,15 @@ def test_interrupt_during_cleanup_releases_write_lock(tmp_path: Path, interrupte
         other.claim("r", Stamp(8, op=1)).write(b"of another receiver")
     with warnings.catch_warnings(action="ignore"):
         gc.collect()  # Collect the interrupted request's unclosed connection.
+
+
+def test_file_with_a_second_hard_link_can_only_be_read(tmp_path):
+    with SqliteReceiver(tmp_path / "a.db") as store:
+        store.claim("r", Stamp(7)).write(b"data")
+    (tmp_path / "b.db").hardlink_to(tmp_path / "a.db")
+    with pytest.raises(UnsafeStore, match="Remove the other links"):
+        SqliteReceiver(tmp_path / "a.db")
+    with SqliteReceiver(tmp_path / "a.db", read_only=True) as store:
+        assert store.size("r") == 4
+    (tmp_path / "b.db").unlink()
+    SqliteReceiver(tmp_path / "a.db").close()
