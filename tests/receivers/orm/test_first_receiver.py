@@ -58,7 +58,7 @@ def test_objects_that_are_used_between_the_hooks_installations_do_not_disable_bl
             session.get(Thing, 1).value = 100
         for thing in loaded:
             thing.value += 1
-            with pytest.raises(ReceiverError, match="since it was loaded"), orm.Session(engine) as other, block(other):
+            with pytest.raises(TypeError, match="inside the block"), orm.Session(engine) as other, block(other):
                 other.add(thing)
     """)
     assert db.things[1] == 100

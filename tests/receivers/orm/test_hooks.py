@@ -31,7 +31,8 @@ def test_hook_that_fails_outside_a_block_rejects_later_blocks(db, orm, monkeypat
     orm.claim()  # installs the hooks
     monkeypatch.setattr(SQLALCHEMY, "failure", None)  # a failure is permanent, so restore this after the test
     with monkeypatch.context() as patch:
-        patch.setattr(sqlalchemy.orm, "loading", None)  # as if SQLAlchemy had renamed the module
+        patch.setattr(sqlalchemy.orm.QueryContext, "runid", property(lambda _: "renamed", lambda *_: None))
+        orm.get()
         orm.add(2)
         orm.end("commit")
     with pytest.raises(ReceiverError, match="cannot detect lost updates"), orm.job({"r": Grant(8)}):

@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
-from zkfence_receivers import ReceiverError, aio
+from zkfence_receivers import aio
 
 from .databases import Grant, MariaDB, Pooled, Postgres
 
@@ -248,8 +248,8 @@ SETUPS = [
 SESSIONS = (SyncSession, Asyncio, Mysqlclient)
 
 
-def conflict():
-    return pytest.raises(ReceiverError, match="since it was loaded")
+def old_object():
+    return pytest.raises(TypeError, match="inside the block, then change it")
 
 
 def name_of(setup):

@@ -1,0 +1,180 @@
+"""A block writes a SQLAlchemy object only if it is new, was read in that block, or was refreshed as it started."""
+
+# the exception is raised when the block exits
+
+import functools
+import pickle
+import signal
+
+import pytest
+from sqlalchemy import select
+from sqlalchemy.orm import aliased, contains_eager, selectinload, with_loader_criteria
+
+from zkfence import LockLost
+from zkfence_receivers import ReceiverError, StaleToken
+
+from .tools.databases import Grant, Postgres
+from .tools.orms import SESSIONS, SyncSession, Thing, old_object, only
+
+CHANGES = {
+    "column": lambda session, thing: setattr(thing, "value", thing.value + 1),
+    "JSON": lambda session, thing: thing.data.update(n=1),
+    "untracked JSON": lambda session, thing: dict.update(thing.data, n=1),
+    "collection": lambda session, thing: thing.parts.append(Thing(id=3, value=3)),
+    "orphan": lambda session, thing: thing.parts.pop(),
+    "delete": lambda session, thing: session.delete(thing.parts[0]),
+}
+ATTACHMENTS = {
+    "add": lambda session, thing: session.add(thing),
+    "unpickled": lambda session, thing: session.add(pickle.loads(pickle.dumps(thing))),
+    "cascade": lambda session, thing: session.add(Thing(id=4, value=4, parts=[thing])),
+    "delete": lambda session, thing: session.delete(thing),
+    "merge": lambda session, thing: session.merge(thing),
+    "merge_all": lambda session, thing: getattr(session, "merge_all", lambda each: session.merge(*each))(iter([thing])),
+    "bulk_save_objects": lambda session, thing: session.bulk_save_objects([thing]),
+}
+
+
+@pytest.fixture
+def orm(db, open_orm):
+    db.sql("UPDATE things SET data = %s", '{"n": 0}')
+    db.sql("INSERT INTO things (id, value, parent_id) VALUES (2, 2, 1)")
+    return open_orm(expire_on_commit=False)
+
+
+@pytest.fixture
+def thing(orm):
+    """Row 1 and its parts, loaded in an earlier transaction."""
+    thing = orm.get()
+    orm.call(lambda _: thing.parts[0].parts)
+    orm.end("commit")
+    return thing
+
+
+@only(*SESSIONS)
+@pytest.mark.parametrize("change", CHANGES)
+def test_change_must_be_made_inside_the_block(db, orm, thing, change):
+    orm.call(lambda session: CHANGES[change](session, thing))
+    with old_object(), orm.job({"r": Grant(7)}):
+        pytest.fail("the block must not run")
+    assert db.things == {1: 0, 2: 2}
+    with orm.job({"r": Grant(7)}):
+        orm.call(lambda session: CHANGES[change](session, session.get(Thing, 1)))
+        orm.add(9)
+    assert db.things[9] == 9
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("how", ATTACHMENTS)
+@pytest.mark.parametrize("other", ["UPDATE things SET value = 222", "DELETE FROM things"])
+def test_detached_object_is_not_written(db, orm, thing, how, other):
+    orm.end("close")
+    db.take_over(other)
+    expected, thing.value = db.things, 1
+    with old_object(), orm.job({"r": Grant(9)}):
+        ATTACHMENTS[how](orm.session, thing)
+    assert db.things == expected
+
+
+@only(SyncSession)
+def test_object_of_another_session_or_an_earlier_query_is_not_written(db, orm, open_orm):
+    with old_object(), orm.job({"r": Grant(7)}):
+        orm.session.merge(open_orm().get())
+    result = orm.session.scalars(select(Thing))
+    orm.end("commit")
+    db.take_over()
+    with old_object(), orm.job({"r": Grant(9)}):
+        result.first().value += 1
+    with orm.job({"r": Grant(9)}):
+        orm.session.merge(Thing(id=2, value=5))
+    assert db.things == {1: 222, 2: 5}
+
+
+@only(*SESSIONS)
+def test_unchanged_objects_are_refreshed_and_stay_readable(db, orm, thing):
+    orm.session.add(new := Thing(id=3, value=3))
+    with orm.job({"r": Grant(7)}):
+        held = thing.parts
+    db.take_over("UPDATE things SET value = value + 100, price = 10, parent_id = CASE id WHEN 3 THEN 1 END")
+    with orm.job({"r": Grant(9)}):
+        assert (thing.parts, new.price) == ([new], 10)  # the INSERT did not set that column
+        with pytest.raises(TypeError, match="parts again"):
+            held.append(Thing(id=4, value=4))
+        thing.value += new.value
+    db.take_over("DELETE FROM things WHERE id = 3", token=10)
+    with orm.job({"r": Grant(11)}):
+        assert orm.get(3) is None
+    orm.end("close")
+    assert db.things[1] == thing.value == 203
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("how", ["and_", "contains_eager", "criteria"])
+def test_collection_that_may_be_filtered_must_be_queried_again(db, orm, how):
+    db.sql("INSERT INTO things (id, value, parent_id) VALUES (3, 3, 1)")
+    part, query = aliased(Thing), select(Thing).filter_by(id=1)
+    query = {
+        "and_": query.options(selectinload(Thing.parts.and_(Thing.value == 2))),
+        "contains_eager": query.join(part, Thing.parts)
+        .where(part.value == 2)
+        .options(contains_eager(Thing.parts.of_type(part))),
+        "criteria": query.options(selectinload(Thing.parts), with_loader_criteria(Thing, Thing.value <= 2)),
+    }[how]
+    thing = orm.session.scalars(query).unique().one()
+    orm.end("commit")
+    with old_object(), orm.job({"r": Grant(7)}):
+        thing.parts.clear()
+    with orm.job({"r": Grant(7)}):
+        orm.session.expire_all()
+        orm.session.scalars(query).unique().one().parts.clear()
+    assert set(db.things) == {1, 3}
+
+
+@only(*SESSIONS)
+@pytest.mark.parametrize("error", [LockLost, StaleToken, "in claim()"])
+def test_new_object_of_a_rejected_job_is_not_committed_later(db, orm, error):
+    handle = orm.claim(grant := Grant(7))
+    orm.session.add(Thing(id=3, value=111))
+    db.take_over()
+    grant.lost = LockLost("r", "its session has expired") if error is LockLost else None
+    if error == "in claim()":
+        with pytest.raises(StaleToken):
+            orm.claim(7)
+        with pytest.raises(ReceiverError, match="not rolled back"), orm.job({"next": Grant(9)}):
+            pytest.fail("the block must not run")
+    else:
+        with pytest.raises(error), orm.block(handle):
+            pytest.fail("the block must not run")
+    orm.session.add(Thing(id=4, value=4))
+    with orm.job({"next": Grant(9)}):
+        pass
+    assert db.things == {1: 222, 2: 2, 4: 4}
+
+
+def time_limit(*_):
+    raise TimeoutError
+
+
+def uninstalls_itself(number, frame):
+    signal.signal(number, signal.SIG_IGN)
+    raise RuntimeError
+
+
+@only(SyncSession, on=Postgres)
+@pytest.mark.parametrize(
+    "handler", [None, functools.partial(time_limit), uninstalls_itself, signal.default_int_handler]
+)
+def test_failure_to_copy_a_value_is_ignored_unless_a_signal_handler_caused_it(db, orm, handler, monkeypatch, request):
+    orm.claim(1)  # installs the hooks
+    request.addfinalizer(
+        functools.partial(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler or signal.SIG_IGN))
+    )
+    monkeypatch.setattr(pickle, "dumps", lambda _: signal.raise_signal(signal.SIGUSR1) or 1 / 0)
+    if handler:
+        with pytest.raises((TimeoutError, RuntimeError, KeyboardInterrupt)):
+            orm.get()
+        monkeypatch.undo()
+        orm.end("close")
+    with orm.job({"r": Grant(7)}):
+        orm.get().value = 5
+    assert db.things[1] == 5
