@@ -1,4 +1,4 @@
-"""`zkfence receiver check` warns, but succeeds, if it can see that another SQL server may accept writes too."""
+"""`zkfence receiver check` fails for a known follower, and warns if another SQL server may accept writes too."""
 
 import json
 import uuid
@@ -8,7 +8,8 @@ from psycopg.conninfo import make_conninfo
 
 from tests.tools.mysql_replica import ReplicatedMySQL
 from tests.tools.postgres_url import postgres_url
-from zkfence_receivers import MySQLReceiver, PostgresReceiver
+from zkfence_receivers import MySQLReceiver, PostgresReceiver, UnsafeStore, open_receiver
+from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.receiver_command import run
@@ -24,6 +25,15 @@ def warnings_of(*arguments):
     return [text.partition(", so")[0] for text in found]
 
 
+def is_refused(url, reason):
+    """Return whether the check fails and workers are refused, although readers are not."""
+    with open_receiver(url) if "://" in url else PostgresReceiver(url) as store:
+        assert store.snapshot("r") is None
+        with pytest.raises(UnsafeStore, match=reason), store.transaction("r", Grant(7)):
+            pytest.fail("the block must not run")
+    return run("check", url).status == 1
+
+
 def test_writable_mysql_replica():
     with ReplicatedMySQL() as primary, ReplicatedMySQL(like=primary) as replica:
         replica.follow(primary)
@@ -34,8 +44,12 @@ def test_writable_mysql_replica():
         replica.catch_up(primary)
         replica.sql("SET GLOBAL read_only = OFF")
 
-        assert warnings_of("check", replica.url) == ["this server is a writable replica"]
-        assert warnings_of("check", f"mysql://app:secret@{replica.host}:{replica.port}/test") == []
+        worker = f"mysql://app:secret@{replica.host}:{replica.port}/test"
+        if replica.is_mariadb:
+            assert is_refused(worker, "running replica")
+        else:
+            assert warnings_of("check", replica.url) == ["this server is a writable replica"]
+            assert warnings_of("check", worker) == []
         assert warnings_of("check", primary.url) == []
         replica.promote()
         assert warnings_of("check", replica.url) == []
@@ -81,9 +95,8 @@ def test_postgres_that_subscribes_to_the_marks():
         target.execute("CREATE ROLE app LOGIN PASSWORD 'secret' IN ROLE pg_read_all_data, pg_write_all_data")
         worker = make_conninfo(subscriber.dsn, user="app", password="secret")
 
-        assert warnings_of("check", worker) == ["this database subscribes to the marks of another one"]
+        assert is_refused(worker, "subscribes")
         assert warnings_of("check", publisher.dsn) == []
         assert warnings_of("check", postgres_url(subscriber.dsn, schema="local")) == []
-        target.execute("REVOKE pg_read_all_data FROM app; GRANT SELECT ON ALL TABLES IN SCHEMA zkfence TO app")
-        target.execute("REVOKE SELECT ON pg_subscription_rel FROM PUBLIC")
+        target.execute("DROP SUBSCRIPTION chosen")
         assert warnings_of("check", worker) == []

@@ -77,7 +77,7 @@ def test_lost_lock_after_explicit_commit_is_not_retryable(kind, request):
         with pytest.raises(LockLost):
             job()
         with pytest.raises(TransactionEnded) as raised:
-            job("COMMIT")
+            job("/**/ COMMIT")
         assert (raised.value.committed, type(raised.value.__cause__), db.things) == (True, LockLost, {1: 100})
 
 

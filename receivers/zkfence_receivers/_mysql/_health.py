@@ -5,7 +5,6 @@ from __future__ import annotations
 from .._health import RESOURCE, StoreReport
 from .._sql._health import several_primaries
 from ._connections import MySQLSessionPool
-from ._crash_risks import crash_risks
 from ._definers import explain, lacking_as_definer
 from ._protected_tables import admin_session
 from ._topology import other_writers
@@ -18,8 +17,6 @@ def describe(sessions: MySQLSessionPool, report: StoreReport) -> None:
         if names := ", ".join(outdated(session)):
             report.warnings.append(f"outdated: {names}. An administrator must run migrate(routines=True)")
         report.warnings.extend(map(several_primaries, other_writers(session)))
-        if report.durability != "asserted":
-            report.warnings.extend(crash_risks(session))
         if privileges := lacking_as_definer(session):  # last, because it may close the session
             report.warnings.append(f"other users' writes fail: {explain(privileges, installed=True)}")
 

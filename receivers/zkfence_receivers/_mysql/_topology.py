@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
 from typing import Final
 
 import pymysql
@@ -23,14 +22,10 @@ _SIGNS: Final = {
 
 
 def other_writers(session: MySQLSession) -> list[str]:
-    return present_signs(session, _SIGNS)
-
-
-def present_signs(session: MySQLSession, signs: Mapping[str, str]) -> list[str]:
-    """Return the text of each query that finds a row. Skip those that this server or user cannot run."""
+    """Return the signs that are present. Skip the queries that this server or user cannot run."""
     found = set()
     session.begin_on_primary()  # a proxy may send statements outside a transaction to a read-only replica
-    for query, sign in signs.items():
+    for query, sign in _SIGNS.items():
         with contextlib.suppress(pymysql.Error):
             if session.run(query).fetchall():
                 found.add(sign)

@@ -9,7 +9,7 @@ import psycopg
 
 from .._health import LOCK, RESOURCE, UNCLAIMED_READ, StoreReport
 from .._receiver import Request
-from .._sql._health import add_protected_tables, listing_protected_tables, several_primaries, trial_request
+from .._sql._health import add_protected_tables, listing_protected_tables, trial_request
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import Mark, ReceiverError, StaleToken, Token, UnsafeStore
 from ._errors import translate
@@ -32,9 +32,6 @@ _VERSION: Final = Statement(b"SELECT current_setting('server_version')")
 _PUBLIC_ROUTINES: Final = """
     SELECT convert_to(p.oid::regproc::text, 'UTF8') FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname IN ('bypass', 'fence') AND has_function_privilege('public', p.oid, 'EXECUTE')"""
-_SUBSCRIBES_TO_MARKS: Final = """
-    SELECT FROM pg_subscription_rel JOIN pg_class AS c ON c.oid = srrelid
-    JOIN pg_namespace AS n ON n.oid = relnamespace WHERE nspname = {name} AND relname = 'marks'"""
 
 
 def inspect(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:
@@ -62,8 +59,6 @@ def trials(protocol: PostgresProtocol) -> list[Steps[object]]:
 def describe(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:
     [version] = _texts((yield from protocol.query("", _VERSION)))
     report.facts = {"version": version} | report.facts
-    if (yield from _rows_if_readable(protocol, protocol.tables.statement(_SUBSCRIBES_TO_MARKS))):
-        report.warnings.append(several_primaries("this database subscribes to the marks of another one"))
     for name in _texts((yield from protocol.query("", protocol.tables.statement(_PUBLIC_ROUTINES)))):
         report.warnings.append(
             f"PUBLIC may call {name}(), as after a restore without privileges. Grant EXECUTE to the roles that "

@@ -51,7 +51,7 @@ class PostgresProtocol:
         self.cache = MarkCache()
 
     def check(self, *, retiring: bool = False) -> Steps[None]:
-        [row] = yield from self.query("", READ_SETTINGS)
+        [row] = yield from self.query("", self.tables.statement(READ_SETTINGS))
         self.settings.check_server("", row)
         if row[-1] == b"on":
             raise read_only("", "default_transaction_read_only is on")

@@ -39,10 +39,6 @@ def check_url(url: StoreUrl) -> StoreReport:
                 report.facts["marks"] = "none: the store is new, or was emptied or restored without them"
     if report.durability == "asserted":
         report.unknown.append("the durability settings were not checked, because durability is asserted")
-    if url.kind == "mysql":
-        from .._mysql._url import tls_warning
-
-        report.warnings += filter(None, [tls_warning(url.address)])
     return report
 
 

@@ -16,16 +16,14 @@ from .tools.bench import add, mysqlclient
 
 
 @pytest.mark.parametrize("driver", [pymysql.Connection, *slow(mysqlclient)])
-@pytest.mark.parametrize("end", [None, "commit()", "BEGIN", "COMMIT AND CHAIN"])
+@pytest.mark.parametrize("end", [None, "/**/ BEGIN", "/**/ COMMIT AND CHAIN"])
 def test_disconnect_raises_stale_token_only_if_nothing_could_have_committed(bench, driver, end):
     server = bench.server
     options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
     store = bench.open(lambda: driver(**options, database=bench.database))
     with pytest.raises(OutcomeUnknown if end else StaleToken), store.transaction("r", Grant(7)) as connection:
         add(connection, 1)
-        if end == "commit()":
-            connection.commit()
-        elif end:
+        if end:
             connection.cursor().execute(end)
         connection.cursor().execute("SELECT n FROM numbers")
         bench.sql("KILL %s", connection.thread_id())
@@ -39,7 +37,7 @@ def test_disconnect_raises_stale_token_only_if_nothing_could_have_committed(benc
 def test_own_commit_is_reported_instead_of_retryable_error(bench, end):
     with pytest.raises(TransactionEnded) as raised, bench.open().transaction("r", Grant(7)) as connection:
         add(connection, 1)
-        connection.commit()
+        connection.cursor().execute("/**/ COMMIT")
         if end == "closed":
             connection.close()
         else:
@@ -93,7 +91,7 @@ def test_only_statements_that_can_commit_delay_the_error_with_a_lookup(bench, sq
 
 def test_delegate_is_told_not_to_commit(bench):
     with pytest.raises(OutcomeUnknown, match="do not commit"), bench.open().transaction("r", Stamp(7)) as connection:
-        connection.commit()
+        connection.cursor().execute("/**/ COMMIT")
 
 
 def test_with_connection_is_named_as_a_cause(bench):

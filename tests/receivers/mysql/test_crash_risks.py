@@ -1,12 +1,12 @@
-"""The check command warns about start-up options with which a crash loses commits, but requests still succeed."""
+"""Start-up options with which a crash loses commits are refused, but stored data stays readable."""
 
 import contextlib
-import json
 
 import pytest
+from sqlalchemy import NullPool, create_engine
 
 from tests.cli.tools.receiver_command import run
-from zkfence_receivers._mysql._crash_risks import _RISKS
+from zkfence_receivers import UnsafeStore
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalMariaDB
 
@@ -15,20 +15,12 @@ from .tools.bench import Bench
 pytestmark = pytest.mark.slow
 
 
-def check_as_worker(bench, options=""):
-    """Return the first clause of each warning that a user with only the documented privileges gets."""
+def check_as_worker(bench):
+    """Return the check's exit status for a user with only the documented privileges."""
     user = bench.database
     bench.sql(f"CREATE USER IF NOT EXISTS {user} IDENTIFIED BY 'secret'")
     bench.sql(f"GRANT SELECT, INSERT, UPDATE ON zkfence_resources TO {user}")
-    with bench.connect(user=user, password="secret") as connection, connection.cursor() as cursor:
-        for query in _RISKS:  # the check would hide their errors
-            cursor.execute(query)
-            assert not connection.show_warnings()
-    result = run("check", f"mysql://{user}:secret@127.0.0.1:{bench.server.port}/{bench.database}{options}", "--json")
-    assert result.status == (3 if options else 0), result
-    return [
-        text.partition(",")[0] for text in json.loads(result.stdout)["warnings"] if "loses" in text or "rolls" in text
-    ]
+    return run("check", f"mysql://{user}:secret@127.0.0.1:{bench.server.port}/{bench.database}").status
 
 
 @contextlib.contextmanager
@@ -37,8 +29,8 @@ def serving(**config):
         yield bench
 
 
-def test_default_server_gets_no_warning(bench):
-    assert check_as_worker(bench) == []
+def test_default_server_is_accepted(bench):
+    assert check_as_worker(bench) == 0
 
 
 @pytest.mark.parametrize(("config", "is_at_risk"), [("role and log", True), ("role", False), ("log", False)])
@@ -47,14 +39,22 @@ def test_replica_role_is_a_risk_with_a_binary_log_unless_commits_are_flushed_twi
         pytest.skip("needs MariaDB")
     options = ({"init_rpl_role": "SLAVE"} if "role" in config else {}) | ({"log_bin": "bin"} if "log" in config else {})
     with serving(**options) as bench:
-        assert check_as_worker(bench) == ["with init-rpl-role=SLAVE"] * is_at_risk
-        bench.open().claim("r", Grant(7)).write(b"data")
+        store = bench.open()
+        assert check_as_worker(bench) == is_at_risk
+        with pytest.raises(UnsafeStore, match="init-rpl-role") if is_at_risk else contextlib.nullcontext():
+            store.claim("r", Grant(7))
         bench.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 3")
-        assert check_as_worker(bench) == []
+        store.claim("r", Grant(8)).write(b"data")
 
 
-def test_nosync_is_a_risk_unless_durability_is_asserted():
+def test_nosync_is_refused_unless_durability_is_asserted():
     with serving(innodb_flush_method="nosync") as bench:
-        assert check_as_worker(bench) == ["with innodb_flush_method=nosync"]
-        assert check_as_worker(bench, "?durability=asserted") == []
-        bench.open().claim("r", Grant(7)).write(b"data")
+        bench.open(durability="asserted").claim("r", Grant(7)).write(b"data")
+        store = bench.open()
+        with create_engine(bench.url().replace("mysql", "mysql+pymysql", 1), poolclass=NullPool).connect() as session:
+            for block in (store.transaction("r", Grant(8), session), store.transaction("r", Grant(8))):
+                with store.snapshot("r").open("rb") as file:
+                    assert file.read() == b"data"
+                with pytest.raises(UnsafeStore, match="nosync"), block:
+                    pytest.fail("the block must not run")
+        assert check_as_worker(bench) == 1

@@ -44,7 +44,7 @@ def test_stale_workers_do_not_abort_holder_on_other_node(nodes):
 
 def test_check_finds_no_crash_risk(nodes):
     with contextlib.closing(Bench(nodes[0])) as bench:
-        assert check_as_worker(bench) == []
+        assert check_as_worker(bench) == 0
 
 
 @contextlib.contextmanager

@@ -198,7 +198,7 @@ def test_newer_job_is_blocked_after_commit_and_chain(bench):
     successor = bench.open_with_short_lock_timeout()
     store = bench.open(idle_timeout=60, lock_timeout=70)
     with pytest.raises(TransactionEnded), store.transaction(grants(7)) as connection:
-        select(connection, "COMMIT AND CHAIN")
+        select(connection, "/**/ COMMIT AND CHAIN")
         with pytest.raises(StoreBusy, match="'b'"):
             run(successor, "b", Grant(8))
     assert tokens(store) == [7, 7]
@@ -234,7 +234,7 @@ def test_partial_commit_then_disconnect_raises_transaction_ended(bench):
         store = bench.open(bench.url(proxy.port))
         with pytest.raises(TransactionEnded), store.transaction("a", Grant(7)) as connection:
             add(connection, 1)
-            select(connection, "COMMIT AND CHAIN")
+            select(connection, "/**/ COMMIT AND CHAIN")
             add(connection, 2)
             proxy.lose_request("SAVEPOINT")
     assert bench.numbers == [1]

@@ -60,14 +60,22 @@ def test_user_exception_rolls_back_and_propagates(bench: Bench) -> None:
     assert bench.numbers == [2]
 
 
-ENDS = {
-    "create table": ("CREATE TABLE other (n integer)", True),
-    "truncate": ("TRUNCATE numbers", True),
-    "lock tables": ("LOCK TABLES numbers WRITE", True),
-    "commit": ("COMMIT", True),
-    "rollback": ("ROLLBACK", False),
-    "begin": ("BEGIN", True),
-}
+COMMITS = ["CREATE TABLE other (n integer)", "TRUNCATE numbers", "LOCK TABLES numbers WRITE", "COMMIT", "BEGIN"]
+# A comment hides a statement from the check, so these reach the server.
+ENDS = {each.split()[0]: (f"/**/ {each}", each != "ROLLBACK") for each in [*COMMITS, "ROLLBACK"]}
+
+
+@pytest.mark.parametrize("statement", [None, *COMMITS])
+def test_commit_is_refused_before_it_is_sent(bench, statement):
+    handle = bench.open().claim("r", Grant(7))
+    with pytest.raises(TransactionEnded, match="not sent") as caught, handle.transaction() as connection:
+        add(connection, 1)
+        connection.cursor().execute(statement) if statement else connection.commit()
+    with handle.transaction() as connection:
+        connection.cursor().execute("CREATE TEMPORARY TABLE scratch (n integer)")
+        connection.cursor().execute("DROP TEMPORARY TABLE scratch")
+        add(connection, 2)
+    assert (caught.value.committed, bench.numbers) == (False, [2])
 
 
 @pytest.mark.parametrize("continues", [True, False])
@@ -82,17 +90,17 @@ def test_ending_transaction_early_raises_and_rejects_later_writes(bench: Bench, 
             connection.cursor().execute(statement)
         if continues:
             add(connection, 2)
-            connection.commit()
+            connection.cursor().execute("/**/ COMMIT")
     assert caught.value.committed is committed
     # The next test covers BEGIN on MySQL, after which the connection can still write.
-    stays_writable = continues and statement == "BEGIN" and not bench.is_mariadb
+    stays_writable = continues and end == "BEGIN" and not bench.is_mariadb
     assert bench.numbers == ([1, 2] if stays_writable else [1] if committed else [])
     with handle.transaction() as connection:
         add(connection, 3)
     store.claim("r", Grant(8))
 
 
-@pytest.mark.parametrize("statement", ["BEGIN", "CALL begin_again()"])
+@pytest.mark.parametrize("statement", ["/**/ BEGIN", "CALL begin_again()"])
 def test_restarted_transaction_cannot_write_after_newer_claim(bench: Bench, statement: str) -> None:
     bench.sql("CREATE PROCEDURE begin_again() START TRANSACTION")
     handle = bench.claim_with_short_idle_timeout("r", Grant(7))
@@ -100,7 +108,7 @@ def test_restarted_transaction_cannot_write_after_newer_claim(bench: Bench, stat
         connection.cursor().execute(statement)
         bench.open().claim("r", Grant(8))
         add(connection, 1)
-        connection.commit()
+        connection.cursor().execute("/**/ COMMIT")
     assert bench.numbers == []
 
 

@@ -72,7 +72,7 @@ def test_failed_flush_fails_transaction_even_if_error_is_caught(db, orm):
     assert db.things == {1: 0}
 
 
-@pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
+@pytest.mark.parametrize("statement", ["/**/ COMMIT", "ROLLBACK"])
 def test_raw_commit_or_rollback_is_reported_and_rejects_later_writes(db, orm, statement):
     before, handle = orm.settings(), orm.claim()
     for key, continues in ((2, False), (3, True)):
@@ -81,13 +81,13 @@ def test_raw_commit_or_rollback_is_reported_and_rejects_later_writes(db, orm, st
             orm.run(statement)
             if continues:
                 orm.add(9)
-                orm.run("COMMIT")
-        assert caught.value.committed is (statement == "COMMIT")
+                orm.run("/**/ COMMIT")
+        assert caught.value.committed is (statement == "/**/ COMMIT")
     with pytest.raises(LookupError) as caught, orm.block(handle):
         orm.run(statement)
         raise LookupError
-    assert hasattr(caught.value, "__notes__") is (statement == "COMMIT")
-    assert set(db.things) == ({1, 2, 3} if statement == "COMMIT" else {1})
+    assert hasattr(caught.value, "__notes__") is (statement == "/**/ COMMIT")
+    assert set(db.things) == ({1, 2, 3} if statement == "/**/ COMMIT" else {1})
     assert orm.settings() == before
 
 
@@ -96,7 +96,7 @@ def test_implicit_commit_inside_savepoint_is_reported(db, orm):
     with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
         orm.add(2)
         with orm.savepoint():
-            orm.run("CREATE TABLE other (n integer)")
+            orm.run("/**/ CREATE TABLE other (n integer)")
     assert (caught.value.committed, set(db.things)) == (True, {1, 2})
 
 
@@ -110,28 +110,32 @@ def test_writes_after_manual_commit_or_rollback_are_rejected(db, orm, end):
 
     with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
         orm.add(2)
-        orm.end(end)
+        with contextlib.suppress(TransactionEnded):
+            orm.end(end)
+        orm.end("rollback")
         db.take_over()
         with pytest.raises(TransactionEnded):
             orm.add(3)
         orm.call(write_through_the_driver)
         orm.end("commit")
-    assert caught.value.committed is (end == "commit")
+    assert not caught.value.committed
     orm.add(4)
     orm.end("commit")
-    assert db.things == {1: 222, 4: 4} | ({2: 2} if end == "commit" else {})
+    assert db.things == {1: 222, 4: 4}
 
 
-@only(Core, *SESSIONS)
-def test_error_after_manual_commit_notes_partial_commit(orm):
-    with pytest.raises(LookupError) as caught, orm.block(orm.claim()):
-        orm.end("commit")
-        raise LookupError
-    assert "are committed" in caught.value.__notes__[0]
+@pytest.mark.parametrize("is_text", [False, True])
+def test_commit_is_refused_before_it_is_sent(db, orm, is_text):
+    with pytest.raises(TransactionEnded, match="not sent") as caught, orm.job({"r": Grant(7)}):
+        orm.add(2)
+        orm.run("COMMIT") if is_text or orm.kind is Django else orm.end("commit")
+    with orm.job({"r": Grant(8)}):
+        orm.add(3)
+    assert (caught.value.committed, db.things) == (False, {1: 0, 3: 3})
 
 
 @only(SyncSession)
-@pytest.mark.parametrize("end", ["commit", "rollback", "close"])
+@pytest.mark.parametrize("end", ["rollback", "close"])
 def test_connection_returned_to_pool_early_is_left_unmodified(db, orm, stack, end):
     before = orm.settings()
     with pytest.raises(TransactionEnded), orm.block(orm.claim()):

@@ -81,9 +81,10 @@ def test_write_after_reconnect_is_rejected(db, orm):
 
 
 @only(SyncSession, Django)
-def test_orm_write_in_block_without_session_warns(orm):
-    with orm.claim().transaction(), pytest.warns(RuntimeWarning, match="not the fenced connection"):
+def test_orm_write_in_block_without_session_is_refused(db, orm):
+    with orm.claim().transaction(), pytest.raises(TypeError, match="not the fenced connection"):
         orm.add(2)
+    assert db.things == {1: 0}
 
 
 @pytest.mark.parametrize(

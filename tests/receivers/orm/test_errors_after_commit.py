@@ -71,7 +71,7 @@ def test_retryable_error_after_manual_commit_reports_the_commit(db, orm, with_or
     with pytest.raises(TransactionEnded) as caught, block as connection:
         run = orm.run if with_orm else connection.cursor().execute
         run("UPDATE things SET value = 100")
-        orm.end("commit") if with_orm and not isinstance(orm, Django) else run("COMMIT")
+        run("/**/ COMMIT")
         raise StoreBusy("other", "busy")
     assert caught.value.committed
     assert db.things == {1: 100}
@@ -98,7 +98,7 @@ def test_own_commit_is_reported_while_the_caller_handles_another_error(db, orm):
     except LookupError:
         with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
             orm.add(2)
-            orm.run("COMMIT")
+            orm.run("/**/ COMMIT")
             orm.end("rollback")
     assert db.things == {1: 0, 2: 2}
     assert caught.value.committed
@@ -118,7 +118,7 @@ def roll_back_in_handler(orm, *, reraise=False):
 def test_own_commit_is_reported_if_the_block_rolls_back_in_an_except_clause(db, orm):
     with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
         orm.add(2)
-        orm.run("COMMIT")
+        orm.run("/**/ COMMIT")
         roll_back_in_handler(orm)
     assert db.things == {1: 0, 2: 2}
     assert caught.value.committed
@@ -128,7 +128,7 @@ def test_own_commit_is_reported_if_the_block_rolls_back_in_an_except_clause(db, 
 def test_error_that_is_raised_again_after_a_rollback_keeps_its_class(db, orm):
     with pytest.raises(LookupError) as caught, orm.block(orm.claim()):
         orm.add(2)
-        orm.run("COMMIT")
+        orm.run("/**/ COMMIT")
         roll_back_in_handler(orm, reraise=True)
     assert db.things == {1: 0, 2: 2}
     [note] = caught.value.__notes__

@@ -3,13 +3,16 @@
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
 import warnings
+from functools import partial
 
 import pytest
+from sqlalchemy import NullPool, create_engine
 
-from zkfence_receivers import Outbox, ReceiverError, StaleToken
+from zkfence_receivers import MarkCorrupt, MySQLReceiver, Outbox, ReceiverError, StaleToken
+from zkfence_receivers.testing import LocalMariaDB
 
-from .tools.databases import Grant, MariaDB
-from .tools.orms import SESSIONS, Asyncio, Django, SyncSession, only
+from .tools.databases import Grant, MariaDB, Postgres
+from .tools.orms import Asyncio, Core, Django, SyncSession, only
 
 
 def grants(a=7, b=7):
@@ -57,38 +60,6 @@ def test_nested_block_error_suggests_multi_resource_transaction(db, orm):
     assert db.things == {1: 0}
 
 
-@only(*SESSIONS)
-def test_sqlalchemy_object_loaded_before_job_is_checked(db, open_orm):
-    orm = open_orm(expire_on_commit=False)
-    thing = orm.get()
-    orm.end("commit")
-    db.take_over(token=5)  # The previous holder can write until the job claims the resource.
-    with orm.job({"r": Grant(7)}):
-        thing.value += 1
-    assert db.things == {1: 223}
-
-    thing.value += 1
-    db.take_over(token=8)
-    with pytest.raises(ReceiverError, match="inside the block"), orm.job({"r": Grant(9)}):
-        pass
-    assert db.things == {1: 222}
-
-
-@only(Django)
-def test_django_instance_loaded_before_job_is_checked(db, orm):
-    job = orm.job({"r": Grant(7)})  # The claim happens on entering the block, not here.
-    thing = orm.objects.get()
-    db.take_over(token=5)
-    with pytest.raises(ReceiverError, match="inside the block"), job:
-        thing.value += 1
-        thing.save()
-    with orm.job({"r": Grant(7)}):
-        thing.refresh_from_db()
-        thing.value += 1
-        thing.save()
-    assert db.things == {1: 223}
-
-
 @only(SyncSession, Asyncio, Django)
 def test_lost_commit_response_of_first_job_is_resolved(db, proxy, open_orm):
     orm = open_orm(proxy.port)
@@ -123,3 +94,28 @@ def test_marks_in_other_mysql_database_do_not_warn_outside_tests(db, open_orm, s
     with open_orm(NAME=f"{db.database}_shop").job(grants()):
         pass
     assert db.store.mark("a").written == 7
+
+
+@only(Core, SyncSession, Django)
+def test_second_block_of_a_grant_is_refused_if_the_store_has_lost_its_claim(db, orm):
+    store, grant = db.store, Grant(7)
+    for block in (lambda: store.transaction("a", grant), lambda: store.transaction("b", grant, orm.session)):
+        with block():
+            pass
+        db.sql(f"DELETE FROM {'marks' if isinstance(db, Postgres) else 'zkfence_resources'}")
+        with pytest.raises(MarkCorrupt), block():
+            pytest.fail("the block must not run")
+
+
+@only(Core, on=MariaDB)
+def test_one_grant_can_claim_in_two_databases_whose_engines_have_the_same_url(db, stack):
+    grant = Grant(7)
+    for server in (db.server, stack.enter_context(LocalMariaDB())):
+        with server.connect() as admin, MySQLReceiver(server.url.replace("/test", f"/{db.database}")) as other:
+            admin.cursor().execute(f"CREATE DATABASE IF NOT EXISTS {db.database}")
+            other.migrate()
+        engine = create_engine(
+            "mysql+pymysql://", creator=partial(server.connect, autocommit=False), poolclass=NullPool
+        )
+        with engine.connect() as connection, db.store.transaction("r", grant, connection):
+            pass

@@ -116,7 +116,7 @@ def test_blocks_own_commit_is_reported_after_the_caught_error(db, orm):
     with pytest.raises(TransactionEnded) as raised, orm.job({"r": Grant(7)}):
         thing = orm.get()
         orm.add(2)
-        orm.run("COMMIT")
+        orm.run("/**/ COMMIT")
         thing.value += 1
         with pytest.raises(MissingGreenlet):
             len(thing.parts)
@@ -144,7 +144,7 @@ def test_closing_the_connection_does_not_hide_the_blocks_error_from_the_fence(db
     def work(connection):
         with contextlib.closing(connection):
             if failure == "own commit":
-                connection.execute(text("COMMIT"))
+                connection.execute(text("/**/ COMMIT"))
                 raise LookupError
             db.kill(connection.scalar(text(db.connection_id)))
             db.take_over()

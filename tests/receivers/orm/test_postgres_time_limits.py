@@ -105,7 +105,7 @@ def test_block_is_rolled_back_if_the_statement_finishes_before_the_cancellation(
 def test_blocks_own_commit_is_reported_although_its_response_was_not_read(db, orm, interrupt):
     with pytest.raises(TimeLimit, match=COMMITTED), orm.job({"r": Grant(7)}):
         orm.add(2)
-        interrupt(orm, f"COMMIT; {WAIT}")
+        interrupt(orm, f"/**/ COMMIT; {WAIT}")
     assert db.things == {1: 0, 2: 2}
 
 

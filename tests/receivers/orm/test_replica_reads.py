@@ -1,7 +1,4 @@
-"""A block that reads the fenced database through another server gets a warning. A proxy's port stands for that server.
-
-All other tests fail on any warning, so they show that ordinary blocks get none.
-"""
+"""A block that reads the fenced database through another server is refused. A proxy's port stands for that server."""
 
 import asyncio
 import contextlib
@@ -26,26 +23,26 @@ from .tools.orms import Asyncio, Asyncpg, Core, Django, DjangoThing, SyncSession
 READ = "SELECT value FROM things"
 
 
-def warns():
-    return pytest.warns(RuntimeWarning, match=r"through another server.*read from the primary")
+def refused():
+    return pytest.raises(TypeError, match=r"through another server.*Read through the session")
 
 
 @only(Core, SyncSession, Django)
-def test_read_through_another_server_warns_only_inside_a_block(orm, open_orm, proxy):
+def test_read_through_another_server_is_refused_only_inside_a_block(orm, open_orm, proxy):
     replica, handle = open_orm(proxy.port), orm.claim()
     replica.run(READ)
-    with orm.block(handle), warns():
+    with orm.block(handle), refused():
         assert list(replica.run(READ)) == [(0,)]
     replica.run(READ)
 
 
 @only(Asyncio)
-def test_async_read_through_another_server_warns(db, orm, open_orm, proxy):
+def test_async_read_through_another_server_is_refused(db, orm, open_orm, proxy):
     replica, handle = open_orm(proxy.port), orm.claim()
 
     async def job():
         async with handle.transaction(orm.session):
-            with warns():
+            with refused():
                 await replica.session.get(Thing, 1)
         await replica.session.close()
         await replica.engine.dispose()
@@ -54,27 +51,27 @@ def test_async_read_through_another_server_warns(db, orm, open_orm, proxy):
 
 
 @only(Core, Django)
-def test_block_without_a_session_warns_too(orm, open_orm, proxy):
+def test_block_without_a_session_is_refused_too(orm, open_orm, proxy):
     with orm.claim().transaction():
         orm.run(READ)
-        with warns():
+        with refused():
             open_orm(proxy.port).run(READ)
 
 
 @only(Core, SyncSession, Django)
-def test_same_server_and_unfenced_connection_cause_no_warning(orm, open_orm, proxy):
+def test_same_server_and_unfenced_connection_are_accepted(orm, open_orm, proxy):
     with orm.block(orm.claim()):
         for other in (open_orm(), open_orm(proxy.port, unfenced=True)):
             assert list(other.run(READ)) == [(0,)]
 
 
 @only(Core, on=MariaDB)
-def test_unrelated_database_causes_no_warning_unless_it_is_fenced_too(db, orm, proxy, stack):
+def test_unrelated_database_is_accepted_unless_it_is_fenced_too(db, orm, proxy, stack):
     other = stack.enter_context(contextlib.closing(MariaDB(db.server)))
     unrelated = stack.enter_context(contextlib.closing(Core(other, proxy.port)))
     with orm.block(orm.claim()):
         assert unrelated.run(READ) == [(0,)]
-        with other.store.transaction("r", Grant(7)), warns():
+        with other.store.transaction("r", Grant(7)), refused():
             unrelated.run(READ)
 
 
@@ -106,7 +103,7 @@ def test_address_in_the_urls_query_is_compared(db, orm, proxy, form):
 
     with db.store.transaction("r", Grant(7)):
         asyncio.run(read(db.server.port))
-        with warns():
+        with refused():
             asyncio.run(read(proxy.port))
 
 
@@ -184,5 +181,5 @@ def test_documented_routers_lose_no_update_on_a_lagging_standby(private_postgres
         assert db.things == {1: 4}
         with names["RoutingSession"]() as session:  # other reads still use the standby
             assert session.get(Thing, 1).value == DjangoThing.objects.get().value == 0
-        with names["RoutingSession"]() as session, db.store.transaction("r", Grant(30), session), warns():
+        with names["RoutingSession"]() as session, db.store.transaction("r", Grant(30), session), refused():
             assert session.get(Thing, 1).value == 0

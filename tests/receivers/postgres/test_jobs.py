@@ -198,7 +198,7 @@ def test_nested_request_on_any_job_resource_raises(bench):
 def test_commit_and_chain_raises_transaction_ended(bench):
     with pytest.raises(TransactionEnded) as caught, bench.open().transaction("r", Grant(7)) as connection:
         bench.add(connection, 1)
-        connection.execute("COMMIT AND CHAIN")
+        connection.execute("/**/ COMMIT AND CHAIN")
         bench.add(connection, 2)
     assert (caught.value.committed, bench.rows) == (True, [1])
 
@@ -241,7 +241,7 @@ class TestLostCommit:
     def test_partial_commit_is_not_reported_as_success(self, bench, proxy, job):
         with pytest.raises(TransactionEnded), job as connection:
             bench.add(connection, 1)
-            connection.execute("COMMIT AND CHAIN")
+            connection.execute("/**/ COMMIT AND CHAIN")
             bench.add(connection, 2)
             proxy.lose_request("pg_current_xact_id_if_assigned")
         assert (proxy.lost, bench.rows) == (True, [1])
@@ -353,4 +353,4 @@ def test_lost_commit_response_is_resolved_using_database_of_session(bench):
 
 def test_delegate_is_told_not_to_commit(bench):
     with pytest.raises(OutcomeUnknown, match="do not commit"), bench.open().transaction("r", Stamp(7)) as connection:
-        connection.execute("COMMIT")
+        connection.execute("/**/ COMMIT")

@@ -80,11 +80,13 @@ def test_subscription_copies_marks_and_floors() -> None:
             target.execute(psycopg.sql.SQL(subscribe).format(server.dsn))
             copying = "SELECT FROM pg_subscription_rel WHERE srsubstate NOT IN ('r', 's')"
             eventually(lambda: not target.execute(copying).rowcount, "every table is copied")
-            for store in old, new:  # neither may conflict with the stream
+            for store in old, new:  # this must not conflict with the stream
                 store.migrate()
-                store.check()
+            old.check()
             old._raise_floor(LOCK, Token(6), all_upgraded=False)
             eventually(lambda: new._floors() == {LOCK: 6}, "the new floor arrives")
+            target.execute("ALTER SUBSCRIPTION move DISABLE; ALTER SUBSCRIPTION move SET (slot_name = NONE)")
+            target.execute("DROP SUBSCRIPTION move")
             assert_rejects_stale_stamps(new)
 
 

@@ -307,20 +307,20 @@ def test_commit_raises_if_server_reports_rollback() -> None:
 
 
 def test_server_that_hides_a_setting_is_refused_unless_asserted() -> None:
-    hidden = [None, b"on", b"150000", b"false"]
+    hidden = [None, b"on", b"150000", None]
     PostgresSettings.of(2.0, 1.0, "asserted").check_server("r", hidden)
     settings = PostgresSettings.of(2.0, 1.0, "verify")
     with pytest.raises(UnsafeStore, match=r"does not report fsync, .*asserted"):
         settings.check_server("r", hidden)
     assert settings.durability == "unverified"
     with pytest.raises(UnsafeStore, match="13 or later"):
-        settings.check_server("r", [b"on", b"on", b"120005", b"false"])
+        settings.check_server("r", [b"on", b"on", b"120005", None])
 
 
 @pytest.mark.parametrize("fsync", [b"on", b"off"])
 def test_standby_is_retryable_only_if_it_is_otherwise_safe(fsync: bytes) -> None:
     with pytest.raises(UnsafeStore, match="standby") as rejected:
-        PostgresSettings.of(15, 10, "verify").check_server("r", [fsync, b"on", b"150000", b"true"])
+        PostgresSettings.of(15, 10, "verify").check_server("r", [fsync, b"on", b"150000", b"standby"])
     assert isinstance(rejected.value, RetryableError) == (fsync == b"on")
 
 

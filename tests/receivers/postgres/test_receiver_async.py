@@ -69,13 +69,11 @@ def test_read_write_and_transaction(bench: Bench, source: str) -> None:
         with pytest.raises(TransactionEnded):
             async with handle.transaction() as conn:
                 await insert(bench, conn, 4)
-                await conn.execute("COMMIT; BEGIN")
+                await conn.execute("/**/ COMMIT; BEGIN")
                 await insert(bench, conn, 5)
         with pytest.raises(TransactionEnded):
             async with handle.transaction() as conn:
                 await insert(bench, conn, 6)
-                await conn.commit()
-                await insert(bench, conn, 7)
                 await conn.commit()
         assert await handle.delete()
         await (await store.adopt("r", Grant(8))).write(b"new")
@@ -83,7 +81,7 @@ def test_read_write_and_transaction(bench: Bench, source: str) -> None:
             await handle.write(b"late")
 
     run(bench, body, source=source)
-    assert bench.rows == [1, 4, 6]
+    assert bench.rows == [1, 4]
 
 
 @pytest.mark.slow

@@ -138,11 +138,22 @@ def test_savepoints_are_supported(bench: Bench) -> None:
     assert bench.rows == [1]
 
 
+@pytest.mark.parametrize("statement", [None, "COMMIT", " end;", "COMMIT AND CHAIN"])
+def test_commit_is_refused_before_it_is_sent(bench, statement):
+    handle = bench.open().claim("r", Grant(7))
+    with pytest.raises(TransactionEnded, match="not sent") as caught, handle.transaction() as conn:
+        bench.add(conn, 1)
+        conn.execute(statement) if statement else conn.commit()
+    with handle.transaction() as conn:
+        bench.add(conn, 2)
+    assert (caught.value.committed, bench.rows) == (False, [2])
+
+
+# Commits that reach the server, because they use a cursor or follow a comment.
 MANUAL_ENDINGS: dict[str, tuple[Change, bool]] = {
-    "COMMIT": (lambda conn: conn.execute("COMMIT"), True),
-    "commit()": (lambda conn: conn.commit(), True),
-    "COMMIT; BEGIN": (lambda conn: conn.execute("COMMIT; BEGIN"), True),
-    "COMMIT AND CHAIN": (lambda conn: conn.execute("COMMIT AND CHAIN"), True),
+    "COMMIT": (lambda conn: conn.cursor().execute("COMMIT"), True),
+    "COMMIT; BEGIN": (lambda conn: conn.execute("/**/ COMMIT; BEGIN"), True),
+    "COMMIT AND CHAIN": (lambda conn: conn.execute("/**/ COMMIT AND CHAIN"), True),
     "ROLLBACK": (lambda conn: conn.execute("ROLLBACK"), False),
     "ROLLBACK; BEGIN": (lambda conn: conn.execute("ROLLBACK; BEGIN"), False),
 }
@@ -172,11 +183,11 @@ def test_stale_write_after_manual_commit_or_rollback_is_rejected(bench: Bench, e
     handle = store.claim("r", Grant(7))
     with pytest.raises(ReceiverError) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
-        getattr(conn, end)()
+        conn.cursor().execute(end)
         bench.open().claim("r", Grant(8))
         with contextlib.suppress(errors.ReadOnlySqlTransaction if suppressed else ()):
             bench.add(conn, 2)
-        conn.commit()
+        conn.cursor().execute("COMMIT")
     assert type(caught.value) is (OutcomeUnknown if end == "commit" else TransactionEnded)
     with store.claim("r", Grant(9)).transaction() as conn:  # Reuses the same connection.
         bench.add(conn, 3)
@@ -188,7 +199,7 @@ def test_suppressed_error_after_manual_commit_reports_outcome(bench: Bench, endi
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises((TransactionEnded, StoreFailed)) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
-        conn.execute(ending)
+        conn.cursor().execute(ending)
         with contextlib.suppress(errors.DivisionByZero):
             divide_by_zero(conn)
     assert isinstance(caught.value, TransactionEnded) is (ending == "COMMIT")
@@ -203,7 +214,7 @@ def test_error_after_manual_commit_notes_partial_commit(bench: Bench, end: str, 
     expected = TransactionEnded if replaced else (LookupError, errors.DivisionByZero)
     with pytest.raises(expected) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
-        conn.execute(end)
+        conn.cursor().execute(end)
         fail(conn)
     notes = str(caught.value) if replaced else "".join(getattr(caught.value, "__notes__", []))
     assert ("statements are committed" in notes) is (end == "COMMIT")
