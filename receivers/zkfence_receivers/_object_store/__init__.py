@@ -11,7 +11,8 @@ would still succeed after a claim or a write of identical bytes. Each pointer co
 accepted change produces a new ETag.
 
 - ``_s3`` and ``_azure_gcs`` define the public classes, and ``_receiver`` their shared base.
-- ``_resource`` updates a pointer and resolves ambiguous responses. ``_pointer`` defines its format and the keys.
+- ``_change`` applies one request. ``_resource`` updates a pointer and resolves ambiguous responses. ``_pointer``
+  defines its format and the keys.
 - ``_objects`` is the storage interface that ``_boto3`` and ``_obstore`` implement. ``_errors`` translates their errors,
   and ``_backoff`` schedules retries.
 - ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.

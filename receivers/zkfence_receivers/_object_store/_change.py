@@ -1,0 +1,129 @@
+"""One change of a resource: its uploads, and the compare-and-swap of the pointer that commits it."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from .._receiver import ABSENT, EXISTED, Reply, Request
+from .._streams._staged import staged_in
+from ..words import Action, Mark, ReceiverError, Verdict, with_reply
+from ._errors import CallFailed, busy
+from ._pointer import Body, Pointer
+from ._resource import PointerState, StoredResource
+from ._staged import ObjectDataset, ObjectStream
+
+_MAX_MARKER_AGE: Final = 1.0  # seconds; the retention counts from the marker's time, so a slow upload needs a new one
+
+
+class Change:
+    """One change request. It is checked again and retried whenever a concurrent change replaces the pointer first."""
+
+    def __init__(self, stored: StoredResource, request: Request, *, is_dataset: bool, retain: bool) -> None:
+        self._stored = stored
+        self._is_dataset = is_dataset
+        self._retain = retain
+        self._request = request
+        self._backoff = stored.backoff
+        self._body: Body | None = None  # uploaded for this request, but not yet referenced by a pointer
+        self._markers: dict[Body, str] = {}  # written early, for a body that this request has not replaced yet
+        self._began = time.monotonic()
+
+    def run(self) -> Reply:
+        try:
+            state, may_change = self._prepare(), True
+            while (reply := self._attempt(state, may_change)) is None:
+                if may_change := not self._backoff.expired:
+                    self._backoff.pause()
+                state = self._stored.state()
+        except (CallFailed, ReceiverError):
+            # Keep the body after InDoubt or an interrupt, because the pointer write may still be applied.
+            self._discard_unused()
+            raise
+        self._discard_unused()
+        return reply
+
+    def _prepare(self) -> PointerState:
+        """Read the state. A holder's write is rarely rejected, so its body and marker are sent at the same time.
+
+        A versioned bucket would keep a rejected body after its deletion, so there the state is read first.
+        """
+        stored, request, (expected, may_be_versioned) = self._stored, self._request, self._stored.guess
+        if request.action is not Action.WRITE or may_be_versioned or staged_in(request.payload):
+            return stored.state()
+
+        def upload() -> None:
+            self._body = stored.put(request.stamp, request.payload)
+
+        def mark_replaced() -> None:
+            assert expected is not None
+            self._markers[expected] = stored.retain(expected)
+
+        state, writes = stored.overlap.run(stored.pointer, upload, *[mark_replaced] * bool(expected and self._retain))
+        if state.pointer is None:  # do not take this request's own body for data that has lost its pointer
+            self._discard_unused()
+            self._body, self._markers = None, {}
+            return stored.state()
+        if request.judge(state.mark, data_present=state.present).verdict is Verdict.ADMITTED:
+            for write in writes:  # their errors matter only now
+                write()
+        return state
+
+    def _attempt(self, state: PointerState, may_change: bool) -> Reply | None:
+        """Make one attempt. Returns ``None`` if the request must be checked again against a new state."""
+        request = self._request
+        state.check_resource_type(request.resource, is_dataset=self._is_dataset)
+        decision = request.judge(state.mark, data_present=state.present)
+        mark = decision.mark
+        assert mark is not None  # only a read can leave a resource without a mark
+        self._stored.reject_if_unsafe()  # also for a duplicate, whose original a competing write can still replace
+        if decision.verdict is Verdict.DUPLICATE:
+            return Reply(existed=mark.reply == EXISTED, duplicate=True)
+        if not may_change:  # only now, because a holder that was paused beyond the timeout is usually stale
+            raise busy(request.resource)
+        done = Reply(existed=state.present)
+        if state.pointer is None and request.action in (Action.WRITE, Action.DELETE):
+            # Create the pointer before any body, so that a body without a pointer always indicates a removed pointer.
+            self._swap(state, Mark(mark.token, None, mark.lock, mark.holder), None)
+            return None
+        match request.action:
+            case Action.WRITE if isinstance(staged := staged_in(request.payload), ObjectStream | ObjectDataset):
+                applied = self._swap(state, mark, staged.body)
+            case Action.WRITE:
+                self._body = self._body or self._stored.put(request.stamp, request.payload)
+                applied = self._swap(state, mark, self._body)
+            case Action.DELETE:
+                reply = EXISTED if state.present else ABSENT
+                applied = self._swap(state, with_reply(mark, request.stamp, reply), None)
+            case Action.ADOPT if state.plain:
+                self._body = self._stored.copy_plain(request.stamp)
+                applied = self._body is not None and self._swap(state, mark, self._body)
+            case Action.CLAIM | Action.ADOPT:
+                applied = mark == state.mark or self._swap(state, mark, state.body)
+            case _:
+                raise ReceiverError(
+                    request.resource, f"{request.resource!r}: object stores do not support {request.action}"
+                )
+        return done if applied else None
+
+    def _swap(self, state: PointerState, mark: Mark, body: Body | None) -> bool:
+        replaced = state.body if state.body != body else None
+        is_marked = replaced in self._markers and time.monotonic() - self._began < _MAX_MARKER_AGE
+        if replaced and self._retain and not is_marked:
+            self._stored.retain(replaced)
+        if not self._stored.swap(state, Pointer.after(state.pointer, mark, body, is_dataset=self._is_dataset)):
+            return False
+        self._stored.guess = self._stored.guess._replace(body=body)
+        if body is self._body:
+            self._body = None
+        if replaced in self._markers:
+            del self._markers[replaced]
+        if replaced and not self._retain:
+            self._stored.discard(replaced)
+        return True
+
+    def _discard_unused(self) -> None:
+        if self._body is not None:
+            self._stored.discard(self._body)
+        for key in self._markers.values():
+            self._stored.discard_record(key)
