@@ -200,10 +200,10 @@ def test_disconnect_during_cleanup_does_not_change_outcome(db, proxy, open_orm):
     handle = orm.claim()
     with orm.block(handle):
         orm.add(2)
-        proxy.lose_request("SET SESSION")
+        proxy.lose_request("SET @@session")
     with pytest.raises(LookupError), orm.block(handle):
         orm.add(3)
-        proxy.lose_request("SET SESSION")
+        proxy.lose_request("SET @@session")
         raise LookupError
     with orm.block(handle):
         orm.add(4)
