@@ -19,7 +19,7 @@ from ._common._arguments import count, list_of, seconds
 from ._common._link import slow_link
 from ._common._machine import describe
 from ._common._worker_process import WorkerFailed, WorkerProcess
-from ._jobs._stores import STORES
+from ._jobs._catalogue import STORES
 from ._locks._servers import Servers
 
 _TIMEOUT: Final = 120.0

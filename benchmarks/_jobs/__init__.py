@@ -1,1 +1,1 @@
-"""The whole-job benchmark: the stores and their jobs (``_stores``), and the worker process (``_worker``)."""
+"""The whole-job benchmark: the jobs (``_stores``, ``_orms``), their names (``_catalogue``) and the worker process."""

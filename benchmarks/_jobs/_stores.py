@@ -15,15 +15,28 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, ClassVar, Final, TypeAlias
 
+import boto3
 import psycopg
 import redis
+import urllib3
 from kazoo.client import KazooClient
 from kazoo.recipe.lock import Lock
 
 import zkfence
-from zkfence.testing import LocalMariaDB, LocalPostgres, LocalRedis
-from zkfence_receivers import FileReceiver, MySQLReceiver, PostgresReceiver, Receiver, RedisReceiver, SqliteReceiver
+from zkfence.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalS3
+from zkfence_receivers import (
+    FileReceiver,
+    HttpReceiver,
+    MySQLReceiver,
+    PostgresReceiver,
+    Receiver,
+    RedisReceiver,
+    S3Receiver,
+    SqliteReceiver,
+)
 from zkfence_receivers.words import Stamp, Token
+
+from ._http import replace_durably, serving_files
 
 Job: TypeAlias = Callable[[], None]
 Link: TypeAlias = Callable[[int], int]  # maps a server's port to the port that workers use
@@ -57,6 +70,8 @@ class Store(ABC):
 class _Report(Store):
     """Each worker has its own lock and value. A job reads the value and replaces it."""
 
+    _size: ClassVar[int] = 0  # the total is padded to this many bytes
+
     def __init__(self, address: str) -> None:
         super().__init__(address)
         self._name = uuid.uuid4().hex
@@ -71,18 +86,21 @@ class _Report(Store):
     @abstractmethod
     def _write(self, data: bytes) -> None: ...
 
+    def _next(self, value: bytes | None) -> bytes:
+        return (b"%d" % (int((value or b"0")[:20]) + 1)).ljust(self._size)
+
     def fenced(self, zk: zkfence.Client) -> Job:
         def job() -> None:
             with zkfence.FencedLock(zk, self._name) as grant:
                 report = self._store.claim(self._name, grant)
-                report.write(b"%d" % (int(report.read() or 0) + 1))
+                report.write(self._next(report.read()))
 
         return job
 
     def kazoo(self, zk: KazooClient) -> Job:
         def job() -> None:
             with Lock(zk, f"/kazoo/{self._name}"):
-                self._write(b"%d" % (int(self._read() or 0) + 1))
+                self._write(self._next(self._read()))
 
         return job
 
@@ -132,11 +150,53 @@ class FileReport(_Report):
         return self._path.read_bytes()
 
     def _write(self, data: bytes) -> None:
-        with (new := self._path.with_suffix(".new")).open("wb", buffering=0) as file:
-            file.write(data)
-            os.fsync(file.fileno())
-        new.replace(self._path)
-        os.fsync(self._folder)
+        replace_durably(self._path, data, self._folder)
+
+
+class S3Report(_Report):
+    @classmethod
+    @contextmanager
+    def serve(cls, link: Link) -> Iterator[str]:
+        with LocalS3() as server:
+            yield f"http://127.0.0.1:{link(server.port)}/{server.bucket}"
+
+    def _receiver(self) -> Receiver:
+        url, _, self._bucket = self.address.rpartition("/")
+        keys: dict[str, Any] = {"aws_access_key_id": "dummy", "aws_secret_access_key": "dummy"}
+        self._client = boto3.client("s3", "us-east-1", endpoint_url=url, **keys)
+        self._write(b"")
+        return S3Receiver(self._client, self._bucket, durability="asserted")  # the probe would outlast the warm-up
+
+    def _read(self) -> Any:
+        return self._client.get_object(Bucket=self._bucket, Key=self._name)["Body"].read()
+
+    def _write(self, data: bytes) -> None:
+        self._client.put_object(Bucket=self._bucket, Key=self._name, Body=data or b"0")
+
+
+class LargeS3Report(S3Report):
+    _size = 2**20
+
+
+class GatewayReport(_Report):
+    """A gateway serves a file store. The unfenced side uses an application of the same framework and server."""
+
+    @classmethod
+    @contextmanager
+    def serve(cls, link: Link) -> Iterator[str]:
+        with TemporaryDirectory() as folder, serving_files(Path(folder)) as port:
+            yield f"http://127.0.0.1:{link(port)}"
+
+    def _receiver(self) -> Receiver:
+        self._pool = urllib3.PoolManager()
+        self._write(b"")
+        return HttpReceiver(f"{self.address}/fenced")
+
+    def _read(self) -> Any:
+        return self._pool.request("GET", f"{self.address}/plain/{self._name}").data
+
+    def _write(self, data: bytes) -> None:
+        self._pool.request("PUT", f"{self.address}/plain/{self._name}", body=data)
 
 
 class _Accounts(Store):
@@ -275,13 +335,3 @@ class SqliteAccounts(_Accounts):
         connection = sqlite3.connect(self.address, timeout=60)
         connection.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL")
         return connection
-
-
-STORES: Final[dict[str, type[Store]]] = {
-    "redis": RedisReport,
-    "files": FileReport,
-    "postgres": PostgresAccounts,
-    "postgres-orders": PostgresOrders,
-    "mariadb": MariaDBAccounts,
-    "sqlite": SqliteAccounts,
-}

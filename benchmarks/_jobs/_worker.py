@@ -11,7 +11,7 @@ from kazoo.client import KazooClient
 
 import zkfence
 
-from ._stores import STORES
+from ._catalogue import STORES
 
 
 def main(name: str, side: str, hosts: str, address: str) -> None:

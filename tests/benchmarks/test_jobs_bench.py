@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks._jobs._stores import STORES
+from benchmarks._jobs._catalogue import STORES
 from benchmarks.jobs import main
 
 
