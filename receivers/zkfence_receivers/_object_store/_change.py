@@ -113,7 +113,6 @@ class Change:
             self._stored.retain(replaced)
         if not self._stored.swap(state, Pointer.after(state.pointer, mark, body, is_dataset=self._is_dataset)):
             return False
-        self._stored.guess = self._stored.guess._replace(body=body)
         if body is self._body:
             self._body = None
         if replaced in self._markers:

@@ -3,6 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -61,10 +62,10 @@ def test_fresh_pointer_decides_although_the_expected_body_is_readable(bucket):
 @pytest.mark.parametrize("is_versioned", [False, True])
 def test_stale_write_leaves_no_object_behind(bucket, is_versioned):
     bucket.use_new_bucket()
-    if is_versioned:
-        bucket.set_versioning()
     store = bucket.receiver(durability="asserted", retention=60)
     job(store, 1)
+    if is_versioned:
+        bucket.set_versioning()
     stale = store.claim("r", stamp(2))
     store.claim("r", stamp(3))
     before = bucket.client.list_object_versions(Bucket=bucket.name)["Versions"]
@@ -74,8 +75,9 @@ def test_stale_write_leaves_no_object_behind(bucket, is_versioned):
 
 
 def test_eight_threads_fit_into_the_default_connection_pool(bucket):
-    handles = [bucket.store.claim(f"r{number}", stamp(1)) for number in range(8)]
+    handles = [bucket.receiver(durability="asserted", retention=60).claim(f"r{n}", stamp(1)) for n in range(8)]
     for handle in handles:
+        handle.write(b"older")
         handle.write(b"old")
     arrived, in_flight, peaks = threading.Barrier(8, timeout=TIMEOUT), [], []
 
@@ -89,7 +91,6 @@ def test_eight_threads_fit_into_the_default_connection_pool(bucket):
         finally:
             in_flight.remove(request)
 
-    bucket.store._sweep_if_due = lambda *_: None
     bucket.client.meta.events.register("before-send.s3", count)
     with closing(Wire(bucket.client)) as wire, ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda handle: handle.write(b"new"), handles))
@@ -97,9 +98,9 @@ def test_eight_threads_fit_into_the_default_connection_pool(bucket):
 
 
 def test_requests_are_sent_in_turn_if_no_thread_can_start(bucket, monkeypatch):
-    def refuse(_):
+    def refuse(*_):
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
-    monkeypatch.setattr("zkfence_receivers._object_store._threads.in_thread", refuse)
+    monkeypatch.setattr("zkfence_receivers._object_store._threads._thread", SimpleNamespace(start_new_thread=refuse))
     job(bucket.store, 2)
     assert bucket.data() == b"old+"
