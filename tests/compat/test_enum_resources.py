@@ -38,6 +38,6 @@ def test_old_claim_waits_for_a_new_mysql_block_that_ended_its_transaction(old_so
         store.migrate()
         block = store.transaction(Name.RESOURCE, Stamp(7))
         with pytest.raises(OutcomeUnknown), block as connection:  # noqa: PT012  # raised when the block exits
-            connection.cursor().execute("COMMIT AND CHAIN")
+            connection.cursor().execute("/**/ COMMIT AND CHAIN")
             during_block = old_claim()
     assert (during_block, old_claim()) == ("busy", "claimed")

@@ -97,7 +97,7 @@ def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
         run(publish)
         run(subscribe)
         bank.wait_for(lambda: run(uncopied) == "0", "every table is copied")
-        assert run(check_both).count("WARNING") == 1
+        assert "subscribes" in run(check_both, status=1)
         bank.wait_for_transfers()
         bank.expected_errors = (*UNAVAILABLE, psycopg.OperationalError)
         run(freeze)

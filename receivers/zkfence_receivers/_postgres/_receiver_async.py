@@ -187,7 +187,11 @@ class PostgresReceiver(Receiver):
                 lent = runner.lend(connection)
                 opened = OpenBlock(resources, lent)
                 try:
-                    with opened, orm_write_guard(block.resource, connection), block_mode(lent, connection):
+                    with (
+                        opened,
+                        orm_write_guard(block.resource, connection),
+                        block_mode(lent, connection, of_orm=joined is not None),
+                    ):
                         yield lent
                 except Exception as error:
                     if not opened.inherited:

@@ -90,6 +90,7 @@ def test_orm_write_in_block_without_session_is_refused(db, orm):
 @pytest.mark.parametrize(
     ("statement", "writes"),
     [
+        ("# report\nDESC t; select $$a;b$$", False),
         ("/* app */ (select 'delete from; x') -- insert into t", False),
         ('WITH a AS (SELECT "update" FROM t FOR NO KEY UPDATE) SELECT * FROM a;', False),
         ("SET search_path = public", False),

@@ -7,13 +7,21 @@ import pickle
 import signal
 
 import pytest
-from sqlalchemy import select
-from sqlalchemy.orm import aliased, contains_eager, selectinload, with_loader_criteria
+from sqlalchemy import JSON, ForeignKey, Integer, TypeDecorator, select
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    aliased,
+    contains_eager,
+    mapped_column,
+    relationship,
+    selectinload,
+    with_loader_criteria,
+)
 
 from zkfence import LockLost
 from zkfence_receivers import ReceiverError, StaleToken
 
-from .tools.databases import Grant, Postgres
+from .tools.databases import Grant, MariaDB, Postgres
 from .tools.orms import SESSIONS, SyncSession, Thing, old_object, only
 
 CHANGES = {
@@ -70,10 +78,50 @@ def test_change_must_be_made_inside_the_block(db, orm, thing, change):
 def test_detached_object_is_not_written(db, orm, thing, how, other):
     orm.end("close")
     db.take_over(other)
-    expected, thing.value = db.things, 1
+    expected = db.things
     with old_object(), orm.job({"r": Grant(9)}):
         ATTACHMENTS[how](orm.session, thing)
     assert db.things == expected
+
+
+class Tags(TypeDecorator):
+    impl, cache_ok = JSON, True
+
+    def process_bind_param(self, value, _):
+        return value[0]
+
+    def process_result_value(self, value, _):
+        return (value,)  # hashable by its type, but not by its content
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Tagged(Base):
+    __tablename__ = "things"
+    id, value = mapped_column(Integer, primary_key=True), mapped_column(Integer, default=0)
+    data, parent_id = mapped_column(Tags), mapped_column(ForeignKey("things.id"))
+    parts = relationship("Tagged", lazy="write_only")
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("change", [lambda each: each.data[0].update(n=1), lambda each: each.parts.add(Tagged(id=3))])
+def test_early_change_that_a_refresh_would_drop_is_refused(orm, change):
+    tagged = orm.session.get(Tagged, 1)
+    orm.end("commit")
+    change(tagged)
+    with old_object(), orm.job({"r": Grant(7)}):
+        pytest.fail("the block must not run")
+
+
+@only(SyncSession, on=MariaDB)
+def test_object_whose_key_was_given_as_text_keeps_its_values(orm):
+    with orm.job({"r": Grant(7)}):
+        orm.session.add(new := Thing(id="7", value=0, data={}))
+        held = new.data
+    with orm.job({"r": Grant(8)}):
+        assert new.data is held
 
 
 @only(SyncSession)
