@@ -13,6 +13,7 @@ STORES = {
     "Files": "files?",
     "SQLite": "sqlite",
 }
+OTHER = "Other whole jobs"
 JOB = r"`[a-z-]+` "
 
 
@@ -41,11 +42,16 @@ def published(operation):
 def test_readme_summary_matches_benchmarks():
     assert f"[{measured('Whole jobs', JOB, 1, 2, 3, 4, separator=' to ')} times]" in README
     assert f" is {measured('Whole jobs', '`FOR UPDATE`', 1, 2, 3, 4, separator=' to ')} times as fast" in README
+    orm, s3 = (measured(OTHER, row, 1, 2, separator=" to ") for row in (r"`\w+-(sqlalchemy|django)", "`s3"))
+    assert f"{orm}, and on S3, {s3}." in README
 
 
 def test_readme_store_figures_match_benchmarks():
-    assert published("A whole job:") == per_store("Whole jobs", "(-orders)?", 1, 2)
-    assert published("A whole job, with 1 ms") == per_store("Whole jobs", "(-orders)?", 3, 4)
+    for column, operation in enumerate(("A whole job:", "A whole job, with 1 ms"), start=1):
+        s3 = {"S3": measured(OTHER, "`s3", column)}
+        assert published(operation) == per_store("Whole jobs", "(-orders)?", 2 * column - 1, 2 * column) | s3
+    orms = {name: measured(OTHER, f"`{STORES[name]}-(sqlalchemy|django)", 1, 2) for name in ("PostgreSQL", "MariaDB")}
+    assert published("A whole job through an ORM") == orms
     assert published("`write()`") == per_store("Receivers", "", 1) | {"S3": measured("Receivers", "`s3`", 1)}
     for column, rows in enumerate(("one row", "10,000 rows"), start=1):
         protected = {store: measured("Receivers", store, column) for store in ("PostgreSQL", "MariaDB")}

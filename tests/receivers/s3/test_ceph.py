@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from zkfence_receivers import OutcomeUnknown, StaleToken, StoreBusy, UnsafeStore
+from zkfence_receivers._object_store._threads import Overlap
 
 from .tools.bucket import Bucket, stamp
 from .tools.models import imitate_ceph
@@ -128,7 +129,9 @@ class TestBuckets:
             bucket.receiver(timeout=1).claim("r", stamp(2))
 
     def test_later_unversioned_response_does_not_hide_a_version(self, bucket, wire):
-        handle = bucket.receiver(retention=60).claim("r", stamp(1))
+        store = bucket.receiver(retention=60)
+        store._overlap = Overlap(0)  # the order of the responses must be certain
+        handle = store.claim("r", stamp(1))
         handle.write(b"before")
         with (
             wire.intercept("PutObject", "/body/", lambda _: bucket.set_versioning()),
