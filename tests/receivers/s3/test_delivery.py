@@ -245,7 +245,7 @@ def test_persistent_conflicts_leave_the_outcome_unknown(moto: Bucket, wire: Wire
 def test_write_that_a_proxy_resent_keeps_its_body_if_the_pointer_is_unreadable(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
-        wire.intercept("PutObject", POINTER, forward_then(wire, wire.send)),
+        wire.intercept("PutObject", POINTER, forward_then(wire, lambda _: error_response(412, "PreconditionFailed"))),
         wire.intercept("GetObject", POINTER, lambda _: None, time_out),
         pytest.raises(OutcomeUnknown),
     ):
@@ -262,7 +262,10 @@ def test_conflict_after_many_claims_is_stale_unless_the_write_was_applied(moto, 
         for op in range(1, HISTORY + 2):
             other.store.claim("r", stamp(9, op))
 
-    handler = forward_then(wire, wire.send, many) if is_resent else respond_after(wire.send, many)
+    def conflict(_):
+        return error_response(412, "PreconditionFailed")
+
+    handler = forward_then(wire, conflict, many) if is_resent else respond_after(conflict, many)
     with wire.intercept("PutObject", POINTER, handler), pytest.raises(error):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert moto.data() == (b"new" if is_resent else b"old")
