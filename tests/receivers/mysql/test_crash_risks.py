@@ -47,6 +47,18 @@ def test_replica_role_is_a_risk_with_a_binary_log_unless_commits_are_flushed_twi
         store.claim("r", Grant(8)).write(b"data")
 
 
+@pytest.mark.parametrize(("version", "is_at_risk"), [("10.11.8", True), ("10.11.10", False)])
+def test_semi_synchronous_replication_is_a_risk_only_before_its_fix(bench, version, is_at_risk):
+    if not bench.is_mariadb:
+        pytest.skip("needs MariaDB")
+    with serving(version=f"{version}-MariaDB", log_bin="bin", rpl_semi_sync_slave_enabled="ON") as bench:
+        store = bench.open()
+        with pytest.raises(UnsafeStore, match="rpl_semi_sync_slave") if is_at_risk else contextlib.nullcontext():
+            store.claim("r", Grant(7))
+        bench.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 3")
+        store.claim("r", Grant(8)).write(b"data")
+
+
 def test_nosync_is_refused_unless_durability_is_asserted():
     with serving(innodb_flush_method="nosync") as bench:
         bench.open(durability="asserted").claim("r", Grant(7)).write(b"data")

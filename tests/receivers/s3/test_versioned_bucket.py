@@ -1,12 +1,12 @@
-"""On a versioned SeaweedFS bucket, the receiver finds the objects that listings omit after delete markers."""
+"""A versioned SeaweedFS bucket is refused. If that is overridden, the receiver finds the objects that listings omit."""
 
 import weakref
 from contextlib import closing
 
 import pytest
 
-from zkfence_receivers import MarkCorrupt, S3Receiver, StoreFailed
-from zkfence_receivers.testing import LocalS3
+from zkfence_receivers import MarkCorrupt, S3Receiver, StoreFailed, UnsafeStore
+from zkfence_receivers.testing import LocalMoto, LocalS3
 
 from .tools.bucket import Bucket, stamp
 
@@ -30,6 +30,27 @@ def bucket(server):
 def add_delete_markers(bucket, prefix, count):
     for number in range(count):
         bucket.delete(f"{prefix}-{number}")  # a hyphen sorts before digits and letters
+
+
+def test_bucket_is_refused_but_stays_readable(bucket):
+    bucket.store.claim("r", stamp(7)).write(b"data")
+    store = S3Receiver(bucket.client, bucket.name, prefix=bucket.prefix)
+    with pytest.raises(UnsafeStore, match=r"SeaweedFS before 4\.39"):
+        store.claim("r", stamp(8))
+    assert store.mark("r").token == 7
+    with store.snapshot("r").open("rb") as file:
+        assert file.read() == b"data"
+
+
+def test_fixed_server_is_accepted():
+    def report_fixed_version(parsed, **_):
+        parsed["ResponseMetadata"]["HTTPHeaders"]["server"] = "SeaweedFS 30GB 4.39"
+
+    with LocalMoto() as server, closing(Bucket(server)) as bucket:
+        bucket.set_versioning()
+        bucket.client.meta.events.register("after-call.s3", report_fixed_version)
+        S3Receiver(bucket.client, bucket.name, prefix=bucket.prefix).claim("r", stamp(7)).write(b"data")
+        assert bucket.data() == b"data"
 
 
 @pytest.mark.parametrize("markers", [0, MORE_THAN_A_PAGE])
