@@ -100,12 +100,18 @@ def test_documented_permissions_are_sufficient(
 
 
 def test_creator_all_acl_requires_authentication(client: ClientFactory, zkfence_namespace: str) -> None:
-    with pytest.raises(AccessDenied, match=r"create /t-.*acl= .* not valid .*CREATOR_ALL_ACL"):
+    with pytest.raises(AccessDenied, match=r"create /t-.*reject an entry of the ACL.*CREATOR_ALL_ACL"):
         FencedLock(client(), "a", namespace=zkfence_namespace, acl=CREATOR_ALL_ACL).acquire(timeout=60)
     with FencedLock(client(WORKER), "a", namespace=zkfence_namespace, acl=CREATOR_ALL_ACL) as grant:
         assert client(WORKER).get_acls(grant.path)[0] == [worker_acl(all=True)]
         with grant.downgrade() as reader:
             assert client(WORKER).get_acls(reader.path)[0] == [worker_acl(all=True)]
+
+
+def test_sasl_entry_on_a_server_without_sasl_names_the_cause(client: ClientFactory, zkfence_namespace: str) -> None:
+    acl = [worker_acl(all=True), make_acl("sasl", "admin", all=True)]
+    with pytest.raises(AccessDenied, match="sasl: entry needs servers that have SASL enabled"):
+        FencedLock(client(WORKER), "a", namespace=zkfence_namespace, acl=acl).acquire(timeout=60)
 
 
 def flush_callbacks(zk: KazooClient) -> None:

@@ -77,8 +77,9 @@ def access_denied(operation: object, error: Exception, chroot: str) -> AccessDen
     denied = f"ZooKeeper denied the request to {requirement.action} {chroot}{requirement.path}"
     if isinstance(error, exceptions.InvalidACLError):
         return AccessDenied(
-            f"{denied}: the acl= of the lock is not valid for this client. It must not be empty, and CREATOR_ALL_ACL "
-            "requires an authenticated client",
+            f"{denied}: the servers reject an entry of the ACL (acl= or ZKFENCE_ACL). A sasl: entry needs servers "
+            "that have SASL enabled (`zkfence docs security`), and CREATOR_ALL_ACL (auth:) needs a client that has "
+            "logged in. Otherwise, check each entry's scheme and ID",
             path=requirement.path,
         )
     node = requirement.node if requirement.node != "/" or not chroot else ""
