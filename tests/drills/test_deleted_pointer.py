@@ -13,6 +13,7 @@ from .tools.procedures import Operator, code_blocks, inline_code
 PAGE = "deleted-pointer.md"
 ADVICE = "`zkfence docs deleted-pointer`"
 NAME = "report-7"
+[LIST_OPTIONS] = inline_code("backup-objects.md", "Before you start", "--s3-list[^`]*")
 
 
 class Drill:
@@ -89,7 +90,7 @@ def test_pointer_that_predates_versioning_is_recovered(drill):
     stale = drill.write_values()
     drill.enable_versioning()
     drill.delete_pointer()
-    bodies = drill.save(" ".join(inline_code(PAGE, "On a versioned SeaweedFS bucket", "--[^`]*")))
+    bodies = drill.save(" ".join([LIST_OPTIONS, *inline_code(PAGE, "Before you start", "--exclude[^`]*")]))
     [newest] = set(bodies) - {path.stem for path in (drill.saved / "replaced").iterdir()}
     assert (drill.saved / "body" / newest).read_bytes() == b"newest"
 
@@ -103,10 +104,8 @@ def test_bodies_behind_a_page_of_delete_markers_are_saved(drill):
     drill.write_values()
     for number in range(1010):
         drill.s3.delete_object(Bucket=drill.bucket, Key=f"{drill.base}/body/-{number}")
-    [options] = inline_code(PAGE, "On a versioned SeaweedFS bucket", "--s3-[^`]*")
-    assert [options] == inline_code("backup-objects.md", "Before you start", "--s3-list[^`]*")
 
-    assert len(drill.save(options)) == 2
+    assert len(drill.save(LIST_OPTIONS)) == 2
 
 
 @pytest.mark.parametrize("has_original", [False, True])

@@ -1,4 +1,4 @@
-"""Drills of the runbooks freeze-sql.md, move-sql.md and move-by-replication.md."""
+"""Drills of the runbooks freeze-sql.md and move-sql.md."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def check_result(site):
 def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name, driver):
     (freeze,) = code_blocks("freeze-sql.md", f"Freezing {name}")
     (thaw,) = code_blocks("freeze-sql.md", f"Thawing {name}")
-    check_both, freeze_for_move, *copy = code_blocks("move-sql.md", f"Moving {name} data")
+    check_both, *copy = code_blocks("move-sql.md", f"Moving {name} data")
     site = request.getfixturevalue(f"{kind}_site")
     run = site.operator.run
     bank = open_bank(site.db)
@@ -73,7 +73,7 @@ def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name
         run(thaw)  # the first attempt is abandoned
         bank.wait_for_recovery()
 
-        run(freeze_for_move)
+        run(freeze)
         for block in copy:
             run(block.replace("TABLE", "accounts"))
         bank.replay(site.new)  # before a retirement can raise the floor again
@@ -85,9 +85,10 @@ def test_transfers_follow_thaw_and_data_only_move(request, open_bank, kind, name
 
 
 def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
-    check_both, publish, subscribe, uncopied, freeze, position, is_confirmed, finish = code_blocks(
-        "move-by-replication.md", "Steps"
-    )
+    check_both, _ = code_blocks("move-sql.md", "Moving PostgreSQL data")
+    (freeze,) = code_blocks("freeze-sql.md", "Freezing PostgreSQL")
+    steps = code_blocks("move-sql.md", "Moving PostgreSQL by logical replication")
+    publish, subscribe, uncopied, position, is_confirmed, finish = steps
     site, run = postgres_site, postgres_site.operator.run
     bank = open_bank(site.db)
     bank.start()

@@ -59,10 +59,6 @@ def remote_shell(role, **servers):
     return lambda block, status=0: operator.run(f"export PGUSER={role} PGPASSWORD={PASSWORD}\n{block}", status=status)
 
 
-def roles_for_freeze(page):
-    return inline_code(page, "Before you start", r"pg_\w+")
-
-
 @pytest.mark.parametrize(
     "target", ["new server", *(pytest.param(each, marks=pytest.mark.long) for each in ("same server", "empty server"))]
 )
@@ -151,12 +147,6 @@ def test_restore_with_outbox_loses_no_change_and_repeats_no_call(old, machine, t
     assert old.balance(ACCOUNT) == 15
 
 
-@pytest.mark.parametrize("page", ["move-sql.md", "move-by-replication.md"])
-def test_moves_use_the_drilled_freeze(page):
-    assert FREEZE in code_blocks(page, "Steps")
-    assert roles_for_freeze(page) == roles_for_freeze("freeze-sql.md")
-
-
 @pytest.fixture
 def as_owner(old):
     """The shell of the database's owner, who is not a superuser. An autovacuum worker is busy in the database."""
@@ -200,7 +190,7 @@ def test_freeze_by_owner_fails_until_it_stops_connected_workers(old, machine, as
         jobs.submit()
         jobs.drain()  # as the page warns
 
-        grant_to_owner(old, *roles_for_freeze("freeze-sql.md"))
+        grant_to_owner(old, *inline_code("freeze-sql.md", "Before you start", r"pg_\w+"))
         superusers = "usename = 'postgres' AND backend_type = 'client backend'"
         with old.admin():
             assert "superuser" in as_owner(FREEZE, status=3).lower()
@@ -244,14 +234,14 @@ def test_jobs_follow_data_only_move(old, address, machine, stale, cleanup, tmp_p
         server.admit(*inline_code(*preparation, "hostssl [^`]+"))
         server.run(reload)
     run = remote_shell("postgres", old=old, new=new)
-    check_both, freeze, copy = code_blocks("move-sql.md", "Moving PostgreSQL data")
+    check_both, copy = code_blocks("move-sql.md", "Moving PostgreSQL data")
 
     with JobQueue(machine, workers=2) as jobs:
         jobs.submit(10)
         jobs.drain()
         run(check_both)
         jobs.submit(100)
-        run(freeze)
+        run(FREEZE)
         jobs.submit(10)
         run(copy)
         address.target = f"{new.host}:{new.port}"

@@ -19,7 +19,7 @@ VALUE = bytes(range(256))
 def test_application_continues_on_postgres(new_zookeeper, cleanup, tmp_path):
     server = Postgres(cleanup, tmp_path)
     run, machine = server.run, WorkerMachine(tmp_path, new_zookeeper, server)
-    [database] = inline_code(PAGE, "Before you start", r"dbname=\w+")
+    [database] = inline_code("conventions.md", "To an SQL database", r"dbname=\w+")
     check = inline_code(PAGE, "Check the result", "zkfence [^`]+")[0].replace("STORE", database)
     run(f"zkfence receiver protect {database} accounts --resource 'account-{{name}}'")
     run(f"zkfence receiver protect {database} finished --resource 'account-{{account}}' --audit")

@@ -17,7 +17,7 @@ from zkfence_receivers.testing import LocalPostgres
 from zkfence_receivers.testing._postgres import find_postgres
 
 from .tools.bank import UNAVAILABLE
-from .tools.procedures import code_blocks
+from .tools.procedures import code_blocks, inline_code
 from .tools.sites import MySQLSite, PostgresSite
 
 
@@ -29,7 +29,8 @@ def last_checkpoint(server: LocalPostgres) -> str:
 
 @pytest.mark.parametrize("is_synchronous", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_transfers_follow_postgres_switchover(cleanup, open_bank, is_synchronous):
-    has_replayed, promote, check = code_blocks("switchover-postgres.md", "Switching over PostgreSQL")
+    has_replayed, promote = code_blocks("switchover-sql.md", "Switching over PostgreSQL")
+    [check] = inline_code("switchover-sql.md", "Check the result", "zkfence [^`]+")
     old = cleanup.enter_context(LocalPostgres())
     with old.connect(autocommit=True) as connection:
         connection.execute("CREATE DATABASE shop")
@@ -51,7 +52,7 @@ def test_transfers_follow_postgres_switchover(cleanup, open_bank, is_synchronous
         bank.wait_for(lambda: run(has_replayed) == "t", "the standby has replayed everything")
         run(promote)
         restart_as_standby(old, new)
-        run(check)
+        run(check.replace("STORE", '"host=new.example dbname=shop"'))
         bank.replay(site.new)
         bank.wait_for_error(UnsafeStore)
         site.move_address()
@@ -61,7 +62,8 @@ def test_transfers_follow_postgres_switchover(cleanup, open_bank, is_synchronous
 
 
 def test_transfers_follow_mysql_switchover(cleanup, open_bank):
-    freeze, position, wait, promote = code_blocks("switchover-mysql.md", "Steps")
+    (freeze,) = code_blocks("freeze-sql.md", "Freezing MariaDB and MySQL")
+    position, wait, promote = code_blocks("switchover-sql.md", "Switching over MariaDB and MySQL")
     old = cleanup.enter_context(ReplicatedMySQL())
     new = cleanup.enter_context(ReplicatedMySQL(like=old))
     new.follow(old)

@@ -23,12 +23,12 @@ _GROUPS: Final = {
         "Runbooks",  # by store: ZooKeeper, SQL databases, Redis, files, object stores, and then those for any store
         """
         operations repair replace-namespace secure-namespace upgrade-zookeeper
-        backup-sql freeze-sql move-sql move-by-replication switchover-postgres switchover-mysql backup-sqlite
+        backup-sql freeze-sql move-sql switchover-sql backup-sqlite
         backup-redis move-redis switchover-sentinel redis-enable-aof redis-after-a-crash redis-restarted-empty
-        redis-aof-load-truncated redis-default-user migrate-unencoded-names
+        redis-aof-load-truncated redis-default-user
         backup-files move-files recover-attributes
         backup-objects deleted-pointer
-        restore-one-value forged-token upgrade-zkfence migrate-enum-names remove-zkfence
+        restore-one-value forged-token upgrade-zkfence remove-zkfence
         """,
     ),
     "internals": ("For maintainers", "architecture protocol"),  # not in wheels

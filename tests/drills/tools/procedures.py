@@ -41,6 +41,12 @@ def inline_code(page: str, heading: str, pattern: str) -> list[str]:
     return re.findall(f"`({pattern})`", section_text(page, heading))
 
 
+def redis_login(page: str) -> str:
+    """Return the instructions for logging in to Redis, or nothing if the runbook does not link to them."""
+    is_linked = "conventions.md#to-redis" in page_path(page).read_text(encoding="utf-8")
+    return section_text("conventions.md", "To Redis") if is_linked else ""
+
+
 class Operator:
     """Runs commands in the working directory. ``addresses`` maps the page's examples to the drill's servers."""
 

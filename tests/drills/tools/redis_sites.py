@@ -1,6 +1,7 @@
 """An old and a new Redis server, the bank's ledger on the old one, and the operator's shell."""
 
 import os
+import re
 import shutil
 from pathlib import Path
 from unittest import mock
@@ -10,7 +11,7 @@ from zkfence_receivers.testing import LocalRedis
 
 from .ledgers import RedisLedger
 from .new_servers import Redis
-from .procedures import Operator, inline_code
+from .procedures import Operator, inline_code, redis_login
 from .redis_steps import configure
 
 MOVE_PAGE = "move-redis.md"
@@ -42,7 +43,7 @@ class PlainSite:
         self.run = Operator(addresses).run
 
     def shell(self, page):
-        variables = inline_code(page, "Before you start", r"\w+_(?:AUTH|PASSWORD)") if self._password else []
+        variables = re.findall(r"`(\w+_(?:AUTH|PASSWORD))`", redis_login(page)) if self._password else []
         exports = "".join(f"export {each}={self._password}\n" for each in variables)
         return lambda block: self.run(exports + block)
 

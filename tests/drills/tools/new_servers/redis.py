@@ -9,13 +9,12 @@ from contextlib import closing
 
 import redis
 
-from tests.tools.pages import page_path
 from tests.tools.waiting import TIMEOUT
 from zkfence_receivers.testing._process import ServerProcess, Workspace, unprivileged_user
 from zkfence_receivers.testing._redis import find_redis_server
 from zkfence_receivers.testing._server import free_ports
 
-from ..procedures import code_blocks, inline_code
+from ..procedures import code_blocks, inline_code, redis_login
 from .common import certificates, filled_in, run_in
 
 
@@ -62,11 +61,11 @@ class Redis:
         return run_in(self.secrets, block, self._words, status=status)
 
     def shell(self, page, **others):
-        """Return a function that runs a block on this server's machine, with only the login that ``page`` describes.
+        """Return a function that runs a block on this server's machine, with only the login that ``page`` links to.
 
         Every example host is this server, unless an argument such as ``old=server`` names another.
         """
-        text = page_path(page).read_text("utf-8")
+        text = redis_login(page)
 
         def given(pattern):
             found = re.search(f"`({pattern})`", text)

@@ -9,10 +9,10 @@ from .common import run_in
 
 
 class WorkerShell:
-    """Logs in, and replaces the runbooks' example hosts and stores, as security.md says."""
+    """Logs in, and replaces the runbooks' example hosts and stores, as conventions.md says."""
 
     def __init__(self, machine):
-        section = "security.md", "As a worker"
+        section = "conventions.md", "As a worker"
         [self._login] = code_blocks(*section)
         [hosts], [store] = inline_code(*section, "--zk [^`]+"), inline_code(*section, r'"\$\w+"')
         self._directory = machine.directory

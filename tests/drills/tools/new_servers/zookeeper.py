@@ -48,7 +48,7 @@ class ZooKeeper:
 
     def cli(self, commands):
         """Paste commands into a new zkCli.sh session, and return its output. Only the output shows errors."""
-        [start] = inline_code("security.md", "With ZooKeeper's shell", r"\S+/zkCli\.sh [^`]+")
+        [start] = inline_code("conventions.md", "With ZooKeeper's shell", r"\S+/zkCli\.sh [^`]+")
         return self.run(f"{start} <<'COMMANDS' || true\n{commands}\nquit\nCOMMANDS")
 
     def password(self, user):
