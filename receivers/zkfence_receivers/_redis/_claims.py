@@ -60,7 +60,7 @@ class Claims:
             if not isinstance(other, Claims):
                 raise TypeError(
                     "also must be a list of handles from this RedisReceiver, as in also=[target]. Pass what claim() "
-                    "returned, not the grant: a resource must be claimed before it is read"
+                    "returned, not the grant. No change can cover another store"
                 )
             if other._store is not self._store:
                 self.reject(f"{other.resource!r} was claimed through another receiver; claim all with the same one")
