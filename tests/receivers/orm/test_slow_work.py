@@ -1,4 +1,4 @@
-"""The two forms of slow work in docs/stores/orm.md, for a job that loaded its row before it got the lock."""
+"""The two forms of slow work in the manual, for a job that loaded its row before it got the lock."""
 
 import pytest
 
