@@ -9,7 +9,7 @@ set -euf
 downloads=$1 suite=$2 python=$3 version=$4
 
 packages='zookeeper postgresql redis-server python3-venv'
-wheels='hatchling hatch-fancy-pypi-readme kazoo redis psycopg[binary] psycopg-pool typer rich'
+wheels='hatchling hatch-fancy-pypi-readme kazoo msgpack redis psycopg[binary] psycopg-pool typer rich'
 # pip evaluates environment markers for the Python that runs it, so it can omit what only older versions need.
 wheels="$wheels async-timeout typing-extensions"
 
