@@ -23,6 +23,7 @@ RELEASES: Final = {
     "0.5.0": "8906fcde",
     "0.5.1": "b05feeb6",
     "0.6.8": "36d53387",
+    "0.7.0": "dec0c118",
 }
 LAST_RELEASE: Final = list(RELEASES)[-1]
 
