@@ -8,8 +8,8 @@ import pytest
 
 from zkfence_receivers import Outbox, ReceiverError, SqliteReceiver, StaleToken, TransactionEnded
 
-from .tools.databases import Grant, MariaDB
-from .tools.orms import Core, only
+from .tools.databases import Grant, MariaDB, Postgres
+from .tools.orms import Core, DjangoPsycopg2, only
 
 pytestmark = pytest.mark.slow
 
@@ -29,6 +29,18 @@ def statements():
             dbapi.wrap_connect(__name__, driver, "connect", "sql", tracer_provider=provider)
             stack.callback(dbapi.unwrap_connect, driver, "connect")
         yield lambda: [span.attributes.get("db.statement") for span in exporter.get_finished_spans()]
+
+
+@only(DjangoPsycopg2, on=Postgres)
+def test_composed_statement_runs_on_a_traced_connection(db, orm):
+    import wrapt
+    from psycopg2 import sql
+
+    connect = orm.session.get_new_connection
+    orm.session.get_new_connection = lambda settings: wrapt.ObjectProxy(connect(settings))
+    with orm.job({"r": Grant(7)}):
+        orm.run(sql.SQL("UPDATE {} SET value = 5").format(sql.Identifier("things")))
+    assert db.things == {1: 5}
 
 
 @only(on=MariaDB)
