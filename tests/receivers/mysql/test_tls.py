@@ -30,3 +30,13 @@ def test_certificate_must_be_from_the_ca_and_for_the_host(tmp_path):
             for host, options in ("localhost", "other"), ("127.0.0.1", "ours"), ("127.0.0.1", "ours&ssl_verify_cert=1"):
                 with pytest.raises(StoreFailed, match=r"certificate was rejected.*ssl_verify_identity=false"):
                     connect(host, options)
+
+
+@pytest.mark.slow
+def test_server_without_tls_is_rejected(tmp_path):
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca")
+    with LocalMariaDB(config={"ssl": "OFF"}) as server:
+        for options in ("", "&ssl_verify_cert=false"):
+            store = MySQLReceiver(f"{server.url.partition('?')[0]}?ssl_ca={tmp_path}/ca{options}")
+            with store, pytest.raises(StoreFailed, match="SSL is required"):
+                store.migrate()

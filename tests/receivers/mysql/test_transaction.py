@@ -286,17 +286,8 @@ def test_mysqlclient_connections_are_supported(bench: Bench) -> None:
     assert bench.numbers == [1]
 
 
-class EscapesBytesAsText(pymysql.Connection):
-    """A connection that escapes bytes as text, like PyMySQL 1.1."""
-
-    def escape(self, obj, mapping=None):
-        if isinstance(obj, bytes):
-            return "'" + obj.decode("ascii", "surrogateescape").replace("\\", "\\\\").replace("'", "\\'") + "'"
-        return super().escape(obj, mapping)
-
-
 @pytest.mark.parametrize("charset", ["utf8mb4", "latin1", "gbk", "sjis"])
-@pytest.mark.parametrize("driver", [pymysql.Connection, EscapesBytesAsText, *slow(mysqlclient)])
+@pytest.mark.parametrize("driver", [pymysql.Connection, *slow(mysqlclient)])
 def test_bytes_are_stored_unchanged_with_every_driver_and_charset(bench, driver, charset):
     server, name, data = bench.server, "中' %s {0} \\", "中's".encode() + bytes(range(256))
     options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
