@@ -13,7 +13,7 @@ import pytest
 from tests.compat.tools.baselines import environment_for, sources_of
 
 from .tools.ledgers import MySQLLedger, PostgresLedger
-from .tools.procedures import Operator, code_blocks
+from .tools.procedures import Operator, inline_code
 
 OLD_WORKER = Path(__file__).with_name("tools") / "old_worker.py"
 
@@ -37,10 +37,10 @@ def mysql(zkfence_mariadb, name):
 def test_transfers_continue_through_migration(request, cleanup, open_bank, zookeeper, tmp_path, name, kind, release):
     is_mysql, has_routines = kind == "mysql", release != "0.2.0"
     ledger = (MySQLLedger if is_mysql else PostgresLedger)(request.getfixturevalue(kind))
-    example = "mysql://admin@db.example/shop" if is_mysql else "host=db.example dbname=shop"
-    operator = Operator({example: ledger.url})
-    (migrate,) = (each for each in code_blocks("upgrade-zkfence.md", "Steps", "python") if example in each)
-    check = f"zkfence receiver check '{example}'"
+    operator = Operator({"STORE": f"'{ledger.url}'"})
+    command, routines = inline_code("upgrade-zkfence.md", "Steps", "zkfence receiver migrate [^`]+|--routines")
+    migrate = f"{command} {routines}" if is_mysql else command
+    (check,) = inline_code("upgrade-zkfence.md", "Check the result", "zkfence [^`]+")
     ledger.create_table()
     ledger.fill()
     ledger.sql("CREATE TABLE savings (id integer PRIMARY KEY, balance integer)")
@@ -67,6 +67,7 @@ def test_transfers_continue_through_migration(request, cleanup, open_bank, zooke
     if is_mysql and has_routines:
         ledger.sql(f"GRANT EXECUTE ON PROCEDURE zkfence_fence TO {name}")
         ledger.sql(f"GRANT SELECT, UPDATE ON savings TO {name}")
+    if has_routines:
         assert "outdated" in operator.run(check)
     print(file=old_worker.stdin, flush=True)
     bank.workers.start()
@@ -78,7 +79,7 @@ def test_transfers_continue_through_migration(request, cleanup, open_bank, zooke
 
     if is_mysql and has_routines and "MariaDB" not in ledger.sql("SELECT VERSION()")[0][0]:
         bank.expected_errors = (pymysql.OperationalError,)
-    exec(operator.filled_in(migrate), {})
+    operator.run(migrate)
     bank.wait_for_recovery()
     wait_for_old_worker()
     assert "outdated" not in operator.run(check)

@@ -20,7 +20,7 @@ from .._sql._protection import REJECTIONS
 from ..words import Action, Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token
 from . import _tables
 from ._connections import MySQLSession, MySQLSessionPool
-from ._errors import code_of, is_lock_timeout
+from ._errors import MIGRATE_ROUTINES, code_of, is_lock_timeout
 from ._maintenance import run_with_short_waits
 from ._protected_tables import admin_session
 from ._routines import FIRST_ERROR
@@ -145,7 +145,7 @@ def check_triggers(sessions: MySQLSessionPool) -> None:
         raise StoreFailed(
             "",
             "marks cannot be retired, because the triggers that enforce floors are missing, or this user lacks TRIGGER "
-            "on zkfence_resources and cannot see them. An administrator creates them with migrate(routines=True)",
+            f"on zkfence_resources and cannot see them. An administrator creates them with {MIGRATE_ROUTINES}",
         )
 
 
@@ -161,7 +161,7 @@ def check_enforced(sessions: MySQLSessionPool, settings: MySQLSettings) -> None:
         with admin_session(sessions) as session:
             session.run_all("START TRANSACTION", settings.render(_tables.ENSURE_ROW, request.resource.encode()))
             if floor_above(session, settings, request) is None:
-                raise StoreFailed("", "the floors have lost their triggers. Run migrate(routines=True)")
+                raise StoreFailed("", f"the floors have lost their triggers. Run {MIGRATE_ROUTINES}")
             session.run("ROLLBACK")
 
 

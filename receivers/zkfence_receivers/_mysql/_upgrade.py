@@ -19,7 +19,7 @@ from ..words import StoreFailed
 from . import _floors, _routines, _tables
 from ._connections import MySQLSession
 from ._definers import DENIED, explain, is_definer, lacking_for_routines
-from ._errors import LOCK_WAIT_TIMEOUT, code_of
+from ._errors import LOCK_WAIT_TIMEOUT, MIGRATE_ROUTINES, code_of
 from ._maintenance import escaped, run_with_short_waits
 from ._settings import text_of
 
@@ -93,7 +93,7 @@ def check_tables(session: MySQLSession) -> None:
             "",
             f"the triggers that enforce floors are still on the table {bytes.fromhex(text_of(name)).decode()}. Rename "
             "it back to zkfence_resources. Or verify that its replacement is complete, drop the old table, and run "
-            "migrate(routines=True)",
+            f"{MIGRATE_ROUTINES}",
         )
 
 
@@ -175,7 +175,7 @@ def _replace(session: MySQLSession, kind: str, name: str, statement: str, versio
     except pymysql.Error as error:
         if version is None or code_of(error) not in DENIED:
             raise
-        advice = "Run migrate(routines=True) as a user with SELECT on mysql.procs_priv and GRANT OPTION"
+        advice = "Migrate as a user with SELECT on mysql.procs_priv and GRANT OPTION"
         warnings.warn(f"{name} is outdated, and was not upgraded. {advice} ({error})", stacklevel=1)
         return
     run_with_short_waits(session, statement.replace(name, spare, 1))

@@ -61,8 +61,8 @@ def translate(resource: str, error: psycopg.Error | ConnectionLost | Unreachable
     if isinstance(error, _NOT_MIGRATED):
         return StoreFailed(
             resource,
-            f"{resource!r}: the receiver's tables do not exist. Call receiver.migrate(), or run the SQL from "
-            f"PostgresReceiver.migration(schema=…) ({text})",
+            f"{resource!r}: the receiver's tables do not exist. Run `zkfence receiver migrate STORE` as an "
+            f"administrator, or call receiver.migrate(), unless a load or restore has failed ({text})",
         )
     if isinstance(error, errors.InsufficientPrivilege):
         return StoreFailed(

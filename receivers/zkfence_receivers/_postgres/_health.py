@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import Final
 
@@ -23,7 +24,8 @@ from ._transaction import open_block
 
 _HAS_TABLES: Final = "SELECT FROM pg_tables WHERE schemaname = {name} AND tablename = 'marks'"
 _NO_TABLES: Final = (
-    "schema {} has no zkfence tables: call migrate(), or run the SQL from `zkfence receiver postgres migration`"
+    "schema {} has no zkfence tables. Run `zkfence receiver migrate STORE` as an administrator, or call migrate(), "
+    "unless a load or restore has failed"
 )
 _RENAMED: Final = f"SELECT convert_to(nspname, 'UTF8') FROM ({RENAMED}) AS renamed"  # noqa: S608
 _HAS_MARKS: Final = f"SELECT FROM {{marks}} WHERE resource <> '{RESOURCE}'"
@@ -32,6 +34,10 @@ _VERSION: Final = Statement(b"SELECT current_setting('server_version')")
 _PUBLIC_ROUTINES: Final = """
     SELECT convert_to(p.oid::regproc::text, 'UTF8') FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname IN ('bypass', 'fence') AND has_function_privilege('public', p.oid, 'EXECUTE')"""
+_FUNCTIONS: Final = """
+    SELECT convert_to(proname, 'UTF8'), convert_to(prosrc, 'UTF8')
+    FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace WHERE nspname = {name}"""
+_DEFINITION: Final = re.compile(r'REPLACE FUNCTION (?:"[^"]*")+\."?(\w+).*?\$\$(.*?)\$\$', re.DOTALL)  # name and body
 
 
 def inspect(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:
@@ -64,10 +70,42 @@ def describe(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:
             f"PUBLIC may call {name}(), as after a restore without privileges. Grant EXECUTE to the roles that "
             f"need it, then run REVOKE EXECUTE ON FUNCTION {name} FROM PUBLIC"
         )
+    if (yield from protocol.query("", protocol.tables.statement(_HAS_TABLES))) and (
+        names := ", ".join((yield from _outdated_functions(protocol)))
+    ):
+        report.warnings.append(f"outdated: {names}. Run `zkfence receiver migrate STORE` as an administrator")
 
 
 def has_no_marks(protocol: PostgresProtocol) -> Steps[bool]:
     return not (yield from protocol.query("", protocol.tables.statement(f"{_HAS_MARKS} LIMIT 1")))
+
+
+def _outdated_functions(protocol: PostgresProtocol) -> Steps[list[str]]:
+    """Return the functions that are missing, or that differ from this release's without having a higher version.
+
+    A body has version N if it contains the comment ``-- zkfence_vN``, and otherwise version 1. Increment N with every
+    change, or the check of an earlier release reports the new function as outdated, and so advises a downgrade.
+    """
+    rows = yield from protocol.query("", protocol.tables.statement(_FUNCTIONS))
+    installed = [[(text or b"").decode() for text in row] for row in rows]
+    return [
+        name
+        for name, wanted in _DEFINITION.findall(protocol.tables.migration())
+        if not any(
+            _code(body) == _code(wanted) or _version(body) > _version(wanted)
+            for its_name, body in installed
+            if its_name == name
+        )
+    ]
+
+
+def _code(body: str) -> str:
+    """Return a function's body without comments and white space, which migration tools and editors can change."""
+    return re.sub(r"--.*|\s", "", body)
+
+
+def _version(body: str) -> int:
+    return int(found[1]) if (found := re.search(r"-- zkfence_v(\d+)", body)) else 1
 
 
 def _inspect_renamed(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:

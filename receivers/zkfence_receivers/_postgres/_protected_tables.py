@@ -67,7 +67,7 @@ _DECLARATIONS: Final = """
 _CHECKS: Final = f"""
     IF to_regproc(store || '.check_write') IS NULL THEN
         RAISE undefined_function USING MESSAGE = 'schema ' || store || ' lacks the functions for protected tables. '
-            'Call migrate(), or run the SQL from PostgresReceiver.migration()';
+            'Run "zkfence receiver migrate STORE", or the SQL from PostgresReceiver.migration()';
     END IF;
     IF target IN (SELECT to_regclass(store || '.' || own)
             FROM unnest(ARRAY['marks', 'data', 'resets', 'outbox', 'floors', 'unfenced_writes']) AS own) THEN

@@ -23,6 +23,10 @@ MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less
 # Selects a row if the schema supports floors; schemas created by older versions do not. The query looks for the
 # function check_floor instead of the floors table. Both are created together, but the function survives if the table is
 # dropped. `floors` then fails on the missing table, instead of reporting "no floors", which would accept stale tokens.
+_MIGRATION_PRIVILEGES: Final = (
+    ". Run it as an administrator: the first migration needs CREATE on the database, and later ones need the role that "
+    "owns zkfence's tables and functions"
+)
 _HAS_FLOORS: Final = """
     SELECT FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname = 'check_floor'"""
@@ -86,7 +90,8 @@ class PostgresProtocol:
         try:
             yield Send((Statement(sql.encode()),), autocommit=True)
         except (psycopg.Error, ConnectionLost, Unreachable) as error:
-            raise StoreFailed("", f"the migration failed, and nothing was changed: {error}") from error
+            advice = _MIGRATION_PRIVILEGES if isinstance(error, psycopg.errors.InsufficientPrivilege) else ""
+            raise StoreFailed("", f"the migration failed, and nothing was changed{advice}: {error}") from error
 
     def mark(self, resource: str) -> Steps[Mark | None]:
         rows = yield from self.query(resource, self.tables.mark(resource))
