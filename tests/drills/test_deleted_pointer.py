@@ -38,7 +38,11 @@ class Drill:
         """Save the objects as the page describes, and return the names of the bodies in order."""
         save, _ = code_blocks(PAGE, "Steps")
         self.operator.run(save.replace(" &&", f" {options} &&"))
+        self.operator.run(*inline_code(PAGE, "Steps", "rclone copy [^`]+"))
         return sorted(path.name for path in (self.saved / "body").iterdir())
+
+    def saved_originals(self):
+        return [path.read_bytes() for path in self.saved.parent.glob(f"original*/{NAME}")]
 
     def follow(self, heading, **variables):
         program = self.operator.filled_in(*code_blocks(PAGE, heading, "python"))
@@ -122,9 +126,36 @@ def test_chosen_value_is_recovered(drill, has_original):
     drill.follow("Recovering a single value", version=committed)
 
     drill.audit_value(stale)
+    assert drill.saved_originals() == [b"original"] * has_original
     assert "Contents" not in drill.s3.list_objects_v2(Bucket=drill.bucket, Prefix=f"reports/{NAME}")
     with pytest.raises(AssertionError, match="has a pointer"):
         drill.follow("Recovering a single value", version=uncommitted)
+
+
+def test_original_that_changed_after_an_interrupted_adoption_is_kept(drill):
+    def interrupt(params, **_):
+        if params["Key"] == f"{drill.base}/pointer.json":
+            raise KeyboardInterrupt
+
+    drill.put(f"reports/{NAME}", b"older")
+    drill.store.check()
+    drill.s3.meta.events.register("provide-client-params.s3.PutObject", interrupt)
+    with drill.lock as grant:
+        stale = grant.stamp(NAME)
+        with pytest.raises(KeyboardInterrupt):
+            drill.store.adopt(NAME, grant)
+    drill.s3.meta.events.unregister("provide-client-params.s3.PutObject", interrupt)
+    drill.put(f"reports/{NAME}", b"newest")
+    with drill.lock as grant, pytest.raises(MarkCorrupt, match=ADVICE):
+        drill.store.adopt(NAME, grant)
+    assert len(drill.save()) == 1
+    assert drill.saved_originals() == [b"newest"]
+
+    drill.operator.run(*inline_code(PAGE, "Steps", "rclone delete [^`]+"))
+    with drill.lock as grant:
+        drill.store.adopt(NAME, grant)
+
+    drill.audit_value(stale)
 
 
 @pytest.mark.parametrize("versioned", [False, True])

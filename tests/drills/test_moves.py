@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import uuid
+
 import psycopg
 import pymysql
 import pytest
@@ -11,8 +14,32 @@ from zkfence_receivers import UnsafeStore
 from zkfence_receivers.testing import LocalPostgres
 
 from .tools.bank import UNAVAILABLE
-from .tools.procedures import code_blocks
+from .tools.procedures import code_blocks, inline_code
 from .tools.sites import MySQLSite, PostgresSite
+
+
+def run_migrations(ledger):
+    """Create an application's other tables. The load would double the row of ``plans``, and fail on the other."""
+    ledger.sql("CREATE TABLE plans (id char(32) PRIMARY KEY, name text)")
+    ledger.sql(f"INSERT INTO plans VALUES ('{uuid.uuid4().hex}', 'free')")
+    ledger.sql("CREATE TABLE alembic_version (version_num varchar(32) PRIMARY KEY)")
+    ledger.sql("INSERT INTO alembic_version VALUES ('1a')")
+
+
+def prepare(site, heading):
+    """Follow steps 1 and 2. The operator overlooks the migrations' rows until step 2 prints them."""
+    run_migrations(site.old)
+    run_migrations(site.new)
+    site.new.create_table()
+    (migrate,) = inline_code("move-sql.md", heading, "zkfence receiver migrate [^`]+")
+    site.operator.run(migrate.replace("STORE", f"'{site.new.url}'"))
+    if isinstance(site, PostgresSite):
+        site.new.protect()
+    check_both, *_ = code_blocks("move-sql.md", heading)
+    tables = re.findall(r"^INSERT INTO (\S+)", site.operator.run(check_both, status=1), re.MULTILINE)
+    assert len(tables) == 2
+    for table in tables:
+        site.new.sql(f"DELETE FROM {table}")
 
 
 @pytest.fixture
@@ -25,9 +52,7 @@ def postgres_site(cleanup):
             connection.execute("CREATE DATABASE shop")
     site = PostgresSite(cleanup, old, new)
     site.old.create()
-    site.new.create_table()
-    site.new.migrate()
-    site.new.protect()
+    prepare(site, "Moving PostgreSQL data")
     return site
 
 
@@ -39,12 +64,13 @@ def mysql_site(cleanup):
         MySQLSite.create_database(server)
     site = MySQLSite(cleanup, old, new)
     site.old.create()
-    site.new.create_table()
-    site.new.migrate()
+    prepare(site, "Moving MariaDB and MySQL data")
     return site
 
 
 def check_result(site):
+    for query in ("SELECT * FROM plans", "SELECT * FROM alembic_version"):
+        assert site.new.sql(query) == site.old.sql(query) != []
     report = site.operator.run(f"zkfence receiver check '{site.db.url}'")
     assert ("accounts" in report, "subscri" in report) == (True, False)
     assert "read-only" in site.operator.run(f"zkfence receiver check '{site.old.url}'", status=1)

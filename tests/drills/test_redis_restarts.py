@@ -25,6 +25,8 @@ AOF_PAGE, USER_PAGE = "redis-aof-load-truncated.md", "redis-default-user.md"
 
 HISTORY, COPY, REWRITE, APPLY = code_blocks(AOF_PAGE, "Steps")
 (STRICT,) = inline_code(AOF_PAGE, "Steps", "aof-load-truncated no")
+(REPLAY_FAILED,) = inline_code(AOF_PAGE, "Steps", "Commands failed")
+(NESTED,) = inline_code(AOF_PAGE, "Steps", "MULTI [^`]+")
 (CHECK,) = code_blocks(AOF_PAGE, "Check the result")
 (FIND_INTERRUPTED,) = code_blocks(AOF_PAGE, "Correcting the data after two starts")
 
@@ -54,6 +56,7 @@ class Site:
         self.server = cleanup.enter_context(server)
         self.client = cleanup.enter_context(server.client(db=3))
         self.store = RedisReceiver(self.client, durability="asserted")
+        self.log = server.folder / "redis.log"
         self.token = 0
         self.copy = None
         self.shell = shell_for(server, executable, Path.cwd())
@@ -62,7 +65,7 @@ class Site:
         words = {
             "ADMIN@redis.example": f"{self.admin}@{self.server.host}:{self.server.port}/3",
             "ADMIN": self.admin,
-            "LOG": self.server.folder / "redis.log",
+            "LOG": self.log,
             "AOFDIR": self.server.folder / "appendonlydir",
             "COPYDIR": self.copy,
             "redis-server": self.executable or "redis-server",
@@ -275,12 +278,17 @@ def turn_off_loading(site):
     """Follow the steps up to the correction, and return whether the server has started twice."""
     history = site.run(HISTORY)
     assert not re.search("dropped=[1-9]", history)
+    has_started_twice = (
+        any("torn=yes" in line and after.startswith("START") for line, after in pairwise(history.splitlines()))
+        or REPLAY_FAILED in site.run(CHECK, status=1)
+        or NESTED in site.log.read_text()
+    )
     site.copy = site.run(COPY)
     site.run(REWRITE)
     configure(site.server, STRICT)
     site.run(APPLY)
-    assert site.run(HISTORY).removeprefix(history).split()[0] == "REWRITE"
-    return any("torn=yes" in line and after.startswith("START") for line, after in pairwise(history.splitlines()))
+    assert not history or site.run(HISTORY).removeprefix(history).split()[0] == "REWRITE"
+    return has_started_twice
 
 
 @pytest.fixture
@@ -319,6 +327,24 @@ def test_damage_is_found_after_two_starts(crashed):
         assert site.run(HISTORY).count("torn=yes") == 2
     site.write_right_values(range(30))
     site.run(CHECK)
+    site.assert_intact(30)
+
+
+@pytest.mark.parametrize("loglevel", ["notice", "warning"])
+def test_second_start_is_noticed_although_the_log_lacks_the_first(crashed, loglevel):
+    """The operator knows of no crash, as when a container was restarted and later replaced."""
+    site = crashed
+    site.server.stop()
+    site.log.unlink()
+    configure(site.server, f"loglevel {loglevel}")
+    site.server.restart()
+    if "torn=yes" not in site.run(HISTORY):
+        assert site.client.scard("orders") != int(site.client.get("sold"))
+
+    assert turn_off_loading(site)
+    site.write_right_values(range(30))
+    site.run(CHECK)
+    configure(site.server, "loglevel notice")
     site.assert_intact(30)
 
 
