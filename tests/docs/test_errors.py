@@ -35,7 +35,7 @@ def test_every_public_error_is_documented() -> None:
 
 @pytest.mark.slow
 def test_resend_example_counts_once_and_never_raises_retryable_error(zookeeper, redis_server) -> None:
-    (example,) = blocks(page_path("errors.md"))
+    _, example = blocks(page_path("errors.md"))
     exec(example.code, names := {})
     with (
         Proxy(int(redis_server.partition(":")[2])) as proxy,
@@ -57,7 +57,7 @@ def test_resend_example_counts_once_and_never_raises_retryable_error(zookeeper, 
 
 
 def test_resend_example_does_not_repeat_half_applied_pipeline() -> None:
-    (example,) = blocks(page_path("errors.md"))
+    _, example = blocks(page_path("errors.md"))
     exec(example.code, names := {})
     with zkfence.testing.LocalRedis() as server, server.client() as client:
         stock = zkfence_receivers.RedisReceiver(client).claim("stock", Grant(7))
