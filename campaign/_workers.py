@@ -11,13 +11,13 @@ from typing import Final
 
 import pytest
 
-from tests.compat.tools.baselines import sources_of
+from tests.compat.tools.baselines import LAST_RELEASE, sources_of
 from zkfence_receivers.testing._process import ServerProcess, Workspace
 
 ROOT: Final = Path(__file__).parents[1]
-# The programs that get an extra worker of each release. 0.2.0 has no temporary locks or floors, and 0.3.0 uses both.
-# 0.4.0 can change only one Redis resource at a time.
-_EARLIER_RELEASES: Final = {"0.2.0": ("orders",), "0.3.0": ("orders", "carts"), "0.4.0": ("warehouses",)}
+# The programs that get an extra worker of each release. Users upgrade from the last release. 0.2.0 knows nothing of
+# floors, so it shows that the store enforces them.
+_EARLIER_RELEASES: Final = {"0.2.0": ("orders",), LAST_RELEASE: ("orders", "carts", "warehouses")}
 
 
 def packages_of(checkout: Path) -> list[Path]:

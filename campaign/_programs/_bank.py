@@ -56,7 +56,6 @@ def account_of(program: str) -> str:
 
 
 def balance_key(account: str) -> str:
-    """Return the Redis hash whose fields ``available`` and ``reserved`` add up to the account's balance."""
     return f"balance/{account}"
 
 
@@ -73,7 +72,7 @@ def create(options: WorkerOptions, store: str, *, triggers: bool) -> None:
     if store == "redis":
         with closing(_connect(options, store)) as client:
             for name in ACCOUNTS:
-                client.hset(balance_key(name), mapping={"available": OPENING_BALANCE, "reserved": 0})
+                client.set(balance_key(name), OPENING_BALANCE)
         return
     with closing(_connect(options, store)) as connection:
         cursor = connection.cursor()
@@ -95,8 +94,8 @@ def create(options: WorkerOptions, store: str, *, triggers: bool) -> None:
 def read(options: WorkerOptions, store: str) -> Books:
     with closing(_connect(options, store)) as connection:
         if store == "redis":
-            sums = {name: sum(map(int, connection.hvals(balance_key(name)))) for name in ACCOUNTS}
-            return Books(sums, [Posting(*json.loads(each)) for each in connection.lrange(POSTINGS_KEY, 0, -1)])
+            balances = {name: int(connection.get(balance_key(name))) for name in ACCOUNTS}
+            return Books(balances, [Posting(*json.loads(each)) for each in connection.lrange(POSTINGS_KEY, 0, -1)])
         cursor = connection.cursor()
         cursor.execute("SELECT account, balance FROM accounts")
         balances = dict(cursor.fetchall())

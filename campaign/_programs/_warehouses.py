@@ -1,7 +1,6 @@
 """Workload that transfers between two accounts in Redis, with `FencedLocks` and ``also=``.
 
-A worker of an earlier release, which has no ``also=``, reserves money within the program's own account instead. Both
-kinds of job write values that they computed from a read, so only fencing prevents a lost update.
+A job writes values that it computed from a read, so only fencing prevents a lost update.
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ from typing import Any, Final, cast
 
 from redis import RedisError
 
-import zkfence
 from zkfence_receivers import OutcomeUnknown, RedisHandle, RedisReceiver
 
 from ._bank import POSTINGS_KEY, Posting, account_of, balance_key, random_amount
@@ -25,7 +23,7 @@ from ._transfer import lock_accounts
 
 _TRANSFER: Final = """
 for i = 1, 2 do
-  redis.call('HSET', KEYS[i], 'available', ARGV[i])
+  redis.call('SET', KEYS[i], ARGV[i])
   redis.call('RPUSH', KEYS[3], ARGV[i + 2])
 end
 """
@@ -55,7 +53,7 @@ def _send(handles: Sequence[RedisHandle], balances: Mapping[str, int], postings:
     def send() -> None:
         with pipe:
             for key, balance in balances.items():
-                pipe.hset(key, "available", str(balance))
+                pipe.set(key, balance)
             pipe.rpush(POSTINGS_KEY, *postings)
 
     _with_retries(send, (lambda _: pipe.resend()) if retry else None)
@@ -63,8 +61,8 @@ def _send(handles: Sequence[RedisHandle], balances: Mapping[str, int], postings:
 
 @contextmanager
 def jobs(context: Context) -> Iterator[Callable[[], None]]:
-    def read(account: str, field: str) -> int:
-        return int(cast(Any, redis.hget(balance_key(account), field)))
+    def read(account: str) -> int:
+        return int(cast(Any, redis.get(balance_key(account))))
 
     def transfer() -> None:
         with lock_accounts(context, client) as grants, suppress(RedisError):
@@ -77,22 +75,12 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
                 handles = [
                     store.claim(each, grants[each].delegate() if delegated else grants[each]) for each in changes
                 ]
-                balances = {balance_key(each): read(each, "available") + change for each, change in changes.items()}
+                balances = {balance_key(each): read(each) + change for each, change in changes.items()}
                 context.slow_work(token)
                 postings = [Posting(each, name, int(grants[each].token), change) for each, change in changes.items()]
                 _send(handles, balances, [json.dumps(each) for each in postings], retry=not delegated)
 
-    def reserve() -> None:
-        with zkfence.FencedLock(client, own).acquire(timeout=0.5) as grant, suppress(RedisError):
-            name, token, amount = context.new_job(), int(grant.token), random_amount()
-            with context.journal.attempt(name, token), store.claim(own, grant).pipeline() as pipe:
-                pipe.hset(balance_key(own), "available", str(read(own, "available") - amount))
-                pipe.hset(balance_key(own), "reserved", str(read(own, "reserved") + amount))
-                pipe.rpush(POSTINGS_KEY, json.dumps(Posting(own, name, token, 0)))
-                if random.random() < 0.2:  # noqa: S311  # most faults should stop a transfer instead
-                    context.slow_work(token)
-
     own = account_of(context.program)
     with context.options.connect() as client, context.redis() as redis:
         store = RedisReceiver(redis)
-        yield reserve if "-v" in context.worker else transfer
+        yield transfer
