@@ -35,7 +35,8 @@ def test_certificate_must_be_from_the_ca_and_for_the_host(tmp_path):
 @pytest.mark.slow
 def test_server_without_tls_is_rejected(tmp_path):
     trustme.CA().cert_pem.write_to_path(tmp_path / "ca")
-    with LocalMariaDB(config={"ssl": "OFF"}) as server:
+    # Each server ignores the other's option. MySQL offers TLS whenever it has certificates.
+    with LocalMariaDB(config={"loose_ssl": "OFF", "loose_auto_generate_certs": "OFF"}) as server:
         for options in ("", "&ssl_verify_cert=false"):
             store = MySQLReceiver(f"{server.url.partition('?')[0]}?ssl_ca={tmp_path}/ca{options}")
             with store, pytest.raises(StoreFailed, match="SSL is required"):
