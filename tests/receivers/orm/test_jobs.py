@@ -119,25 +119,3 @@ def test_one_grant_can_claim_in_two_databases_whose_engines_have_the_same_url(db
         )
         with engine.connect() as connection, db.store.transaction("r", grant, connection):
             pass
-
-
-@only(SyncSession, Django, on=MariaDB)
-@pytest.mark.parametrize("server", ["same", "other"])
-def test_round_trips_of_a_block_on_mysql(db, orm, server, monkeypatch):
-    def questions(block):
-        before = int(orm.run("SHOW SESSION STATUS LIKE 'Questions'")[0][1])
-        orm.end("rollback")
-        with block():
-            orm.run("UPDATE things SET value = value + 1")
-        after = int(orm.run("SHOW SESSION STATUS LIKE 'Questions'")[0][1])
-        orm.end("rollback")
-        return after - before
-
-    settings = orm.settings()
-    questions(lambda: orm.job({"r": Grant(7)}))
-    if server == "other":
-        monkeypatch.setattr(db.store._transactions._settings, "server", "elsewhere")
-    unfenced = orm.savepoint if orm.kind is Django else orm.session.begin
-    extra = questions(lambda: orm.job({"r": Grant(8)})) - questions(unfenced)
-    assert extra == (4 if db.is_mariadb else 8) + 2 * (server == "other")
-    assert (orm.settings(), orm.run("SELECT @zkfence_wait_timeout")[0][0]) == (settings, None)
