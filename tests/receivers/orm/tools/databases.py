@@ -76,12 +76,13 @@ class Pooled(Postgres):
     """The ORM connects through PgBouncer in transaction mode, which accepts no ``search_path`` from its clients."""
 
     server_fixture = "private_postgres"
+    pool_mode = "transaction"
 
     def use(self):
         super().use()
         self.sql("ALTER DATABASE postgres SET search_path = {}")
         self._pooler = contextlib.ExitStack()
-        self.port = self._pooler.enter_context(LocalPgBouncer(self.server)).port
+        self.port = self._pooler.enter_context(LocalPgBouncer(self.server, config={"pool_mode": self.pool_mode})).port
 
     def engine_url(self, driver, port):
         return super().engine_url(driver, port or self.port).set(query={})
