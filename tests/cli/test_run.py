@@ -524,16 +524,26 @@ def test_background_writer_may_finish_after_command_exits(start):
 
 
 @pytest.mark.slow
-def test_lingering_background_process_is_terminated_and_reported(start):
-    run = start(command=("sh", "-c", "sleep 1000 &"))
+@pytest.mark.parametrize("prefix", ["", "setsid"])
+def test_lingering_background_process_is_terminated_and_reported(start, prefix):
+    run = start(command=("sh", "-c", f"{prefix} sh -c 'sleep 1000; echo done' >/dev/null 2>&1 &"))
     status, _, errors = run.wait()
-    assert (status, "terminating sleep" in errors, run.processes()) == (125, True, [])
+    assert (status, "terminating sh, which" in errors, run.processes()) == (125, True, [])
+
+
+@pytest.mark.slow
+def test_idle_helpers_are_terminated_silently_and_keep_the_status(start, tmp_path):
+    cache = f"printf 'url=https://a:b@example.invalid\\n' | git credential-cache --socket {tmp_path}/s/s store"
+    run = start(command=("sh", "-ec", f"sleep 1000 & {cache}"))
+    assert (run.wait(), run.processes()) == ((0, "", ""), [])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("status", [123, 143])
 def test_exit_status_is_nonzero_if_background_process_is_interrupted(status, start, zkfence_zk, zkfence_namespace):
-    run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo; sleep 1000) &"))
+    run = start(
+        command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo; sleep 1000; echo done) &")
+    )
     assert run.line()
     if status == 123:
         zkfence_zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
@@ -573,13 +583,13 @@ _supervisor.reap = reap_then_receive_sigterm
 def test_shutdown_right_after_exit_reports_interrupted_background_process(start, tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(SIGTERM_RIGHT_AFTER_EXIT)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    status, _, errors = start(command=("sh", "-c", "sleep 1000 &")).wait()
+    status, _, errors = start(command=("sh", "-c", "(sleep 1000; echo done) &")).wait()
     assert (status, "outlived the command" in errors) == (143, True)
 
 
 @pytest.mark.slow
 def test_shutdown_before_exit_is_noticed_reports_interrupted_background_process(start):
-    run = start(command=("sh", "-c", "trap 'exit 0' USR1; sleep 1000 & echo $$; wait"))
+    run = start(command=("sh", "-c", "trap 'exit 0' USR1; (sleep 1000; echo done) & echo $$; wait"))
     command, supervisor = int(run.line()), run.supervisor()
     time.sleep(0.2)  # lets the supervisor start waiting, so that it handles SIGTERM before it reaps the command
     freeze(supervisor)

@@ -8,6 +8,7 @@ Two processes supervise the command, so the lock survives Ctrl-Z, and if either 
 - ``_lock``: acquires the lock, claims the resource and builds the command's environment.
 - ``_signals``: the forwarded signals, and shutdown requests.
 - ``_processes``: starts the command, and tracks and signals its descendants.
+- ``_idle``: which remaining processes may be terminated without failing the run.
 - ``_systemd``: passes socket activation and the watchdog on to the command.
 - ``_terminal``: hands the terminal to the command and back.
 """
