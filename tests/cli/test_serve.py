@@ -40,6 +40,8 @@ from .tools.receiver_command import run
 def serving(*arguments: str, files: int = 0, **environment: str) -> Iterator[tuple[str, subprocess.Popen[str]]]:
     """Start a gateway, yield its URL and process, and assert a clean shutdown. ``files`` limits open files."""
     command = [str(ZKFENCE), "receiver", *arguments, "--listen", "127.0.0.1:0"]
+    if not any(name.startswith("ZKFENCE_GATEWAY_KEY") for name in environment):
+        command.append("--no-key")
     if files:
         command = ["sh", "-c", f'ulimit -n {files}; exec "$@"', "sh", *command]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env={**os.environ, **environment}) as process:
@@ -286,14 +288,29 @@ def test_renewed_certificate_and_key_are_used_without_restart(files: list[str], 
 
 
 def startup_error(*arguments: str, **environment: str) -> str:
-    result = CliRunner(env=environment).invoke(app, ["receiver", *arguments])
+    result = CliRunner(env={"ZKFENCE_GATEWAY_KEY": "s3cret", **environment}).invoke(app, ["receiver", *arguments])
     assert result.exit_code in (1, 2), (result.output, result.exception)
     return str(result.output)
 
 
+@pytest.mark.parametrize("key", [None, "", "\n"])
+def test_missing_or_empty_key_prevents_the_start(files, key):
+    assert "or pass --no-key" in startup_error(*files, ZKFENCE_GATEWAY_KEY=key)
+
+
+@pytest.mark.slow
+def test_key_that_is_set_is_required_even_with_no_key(files):
+    with (
+        serving(*files, "--no-key", ZKFENCE_GATEWAY_KEY="s3cret") as (url, _),
+        HttpReceiver(url) as stranger,
+        pytest.raises(StoreFailed, match="key is missing"),
+    ):
+        stranger.claim("r", Grant(8))
+
+
 def test_listening_on_public_address_requires_gateway_key(files: list[str]) -> None:
     for address in ("0.0.0.0:0", "[::]:0"):
-        assert "ZKFENCE_GATEWAY_KEY" in startup_error(*files, "--listen", address)
+        assert "not a loopback" in startup_error(*files, "--listen", address, "--no-key", ZKFENCE_GATEWAY_KEY="")
     assert "printable ASCII" in startup_error(*files, "--listen", "0.0.0.0:0", ZKFENCE_GATEWAY_KEY="two words")
 
 
