@@ -4,6 +4,7 @@
 
 import bz2
 import csv
+import functools
 import gc
 import gzip
 import io
@@ -15,6 +16,7 @@ import tarfile
 import zipfile
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -90,6 +92,35 @@ def test_open_archive_is_refused_although_the_file_is_unnamed_or_closed(handle, 
         writer = ARCHIVES[kind](file)
     discard(writer)
     assert handle.read() == b"old"
+
+
+@pytest.mark.parametrize("mode", ["wb", "w+b"])
+@pytest.mark.parametrize("module", [bz2, gzip, lzma])
+def test_open_writer_is_refused_although_it_has_replaced_the_variable(handle, module, mode):
+    with is_refused(), handle.open(mode) as file:
+        file = module.open(file, "wb")
+    discard(file)
+    assert handle.read() == b"old"
+
+
+def test_writer_classes_may_be_replaced(handle, monkeypatch):
+    monkeypatch.setattr(zipfile, "ZipFile", mock.MagicMock())
+    monkeypatch.setattr(gzip, "GzipFile", functools.partial(original := gzip.GzipFile, mtime=0))
+    with handle.open("wb") as file, gzip.open(file, "wb") as writer, zipfile.ZipFile(file, "w"):
+        writer.write(b"rows")
+    with is_refused(), handle.open("wb") as file:
+        writer = gzip.open(file, "wb")
+    monkeypatch.setattr(gzip, "GzipFile", original)
+    discard(writer)
+    assert gzip.decompress(handle.read()) == b"rows"
+
+
+@pytest.mark.parametrize("mode", ["wb", "w+b"])
+def test_buffered_wrapper_that_has_replaced_the_variable_is_flushed(handle, mode):
+    with handle.open(mode) as file:
+        file = io.BufferedWriter(file)
+        file.write(b"rows")
+    assert handle.read() == b"rows"
 
 
 def test_text_and_buffered_wrappers_are_flushed(handle):
@@ -187,6 +218,25 @@ def test_handle_is_not_a_file(handle, write):
     with pytest.raises(TypeError, match=r"handle\.open\('wb'\)"):
         write(handle)
     assert handle.read() == b"old"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["write_csv", "write_parquet", "write_ndjson"])
+def test_polars_needs_a_file_instead_of_the_handle(handle, method):
+    import polars as pl
+
+    write = getattr(pl.DataFrame({"day": range(300_000)}), method)
+    with pytest.raises(TypeError):
+        write(handle)
+    assert handle.read() == b"old"
+    write(whole := io.BytesIO())
+    with handle.open("wb") as file:
+        write(file)
+    assert handle.read() == whole.getvalue()
+
+
+def test_other_code_may_probe_a_handle_for_flush(handle):
+    assert not hasattr(handle, "flush")
 
 
 def test_whole_pickles_can_be_written(handle):
