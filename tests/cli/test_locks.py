@@ -61,6 +61,13 @@ def test_list_and_show_report_holders(run: Run, grant: Grant) -> None:
     assert "InvalidName" in run("show ''").stderr
 
 
+@pytest.mark.parametrize(("age", "shown"), [(-3, "<1s"), (0.2, "<1s"), (1.5, "<2s")])
+def test_upper_bound_of_hold_time_is_rounded_up(monkeypatch, age, shown) -> None:
+    monkeypatch.setattr(_locks, "time", SimpleNamespace(time=lambda: age))
+    monkeypatch.setattr(_locks, "held_since", lambda _: 0)
+    assert _locks._held_for(SimpleNamespace(held_since=None)) == shown
+
+
 def test_table_fits_width_and_strips_control_characters() -> None:
     columns = [Column("LOCK", min_width=4), Column("WAITING", is_number=True), Column("INFO", min_width=1)]
     rows = [["report", "7", "\x1b[2Jtwo\nlines"], ["日本語", "12", ""]]

@@ -266,7 +266,8 @@ def _process(contender: Contender) -> str:
 
 def _held_for(holder: Contender) -> str:
     """Format the hold time. If the grant time is not published yet, show the node's age as an upper bound."""
-    return ("<" if holder.held_since is None else "") + _format_duration(time.time() - held_since(holder))
+    seconds = max(0, time.time() - held_since(holder))
+    return f"<{_format_duration(seconds + 1)}" if holder.held_since is None else _format_duration(seconds)
 
 
 def _format_duration(seconds: float) -> str:
