@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import socket
 import sqlite3
 import threading
@@ -83,6 +84,23 @@ def test_check_reports_missing_permission_on_one_cluster_node() -> None:
                 admin.execute_command("ACL", "SETUSER", "default", "+set")
 
 
+@pytest.mark.slow
+def test_missing_replicas_option_is_a_problem_even_beside_another() -> None:
+    config = {"aof-load-truncated": "yes", "repl-diskless-sync-delay": 0}
+    with (
+        LocalRedis(config=config) as master,
+        LocalRedis() as replica,
+        master.client() as admin,
+        replica.client() as other,
+    ):
+        other.replicaof(master.host, master.port)
+        eventually(lambda: admin.info().get("slave0", {}).get("state") == "online", "the replica is attached")
+        problems = json.loads(run("check", master.url, "--json").stdout)["problems"]
+        assert ["aof-load-truncated" in problems[0], "Set replicas=1" in problems[1]] == [True, True]
+        admin.config_set("aof-load-truncated", "no")
+        assert run("check", f"{master.url}?replicas=1").status == 0
+
+
 def test_check_honors_url_options(server: LocalRedis) -> None:
     assert "replicas" in failure("check", f"{server.url}?replicas=1&replicas_timeout=10ms")
     with server.client() as admin:
@@ -154,7 +172,7 @@ def test_check_reports_missing_postgres_privilege(zkfence_postgres: LocalPostgre
     check = "check", postgres_url(make_conninfo(zkfence_postgres.dsn, user="probe", password="pw"), schema="probed")
     with zkfence_postgres.connect(autocommit=True) as admin:
         admin.execute("CREATE ROLE probe LOGIN PASSWORD 'pw'")
-        assert "migration" in failure(*check)
+        assert "zkfence receiver migrate" in failure(*check)
         PostgresReceiver(admin, schema="probed").migrate()
         admin.execute("GRANT USAGE ON SCHEMA probed TO probe")
         for privilege in ("INSERT", "UPDATE"):

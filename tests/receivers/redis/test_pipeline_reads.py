@@ -53,3 +53,10 @@ def test_commands_can_be_chained(server):
         chained = pipe.set("n", 1).incr("n")
         chained.incr("n")
     assert pipe.results == chained.results == [True, 2, 3]
+
+
+def test_rebound_pipeline_is_named_as_the_cause(server):
+    with server.client() as client, RedisReceiver(client).claim("rebound", Grant(7)).pipeline() as pipe:
+        pipe = pipe.set("rebound", 1)
+        with pytest.raises(TypeError, match="Do not rebind the pipeline"):
+            len(pipe)

@@ -66,6 +66,7 @@ def test_first_request_verifies_durable_server(client: redis.Redis) -> None:
 )
 def test_unsafe_setting_is_rejected_with_fix_in_message(client: redis.Redis, setting: str, value: str) -> None:
     client.config_set(setting, value)
+    client.set("other", "data")
     store = RedisReceiver(client)
     for attempt in (store.check, lambda: store.claim("r", STAMP), lambda: store.apply_stamped("r", b"", STAMP)):
         with pytest.raises(UnsafeStore) as caught:
@@ -79,7 +80,8 @@ def test_unsafe_setting_is_rejected_with_fix_in_message(client: redis.Redis, set
         assert ("Only after the append-only file has been written" in message) == (setting == "appendfsync")
         assert ("zkfence docs redis-aof-load-truncated" in message) == (setting == "aof-load-truncated")
         assert [name for name in SAFE if f"{name} is" in message] == [setting]
-    assert client.dbsize() == 0
+        assert ("asserted" in message) == (setting != "maxmemory-policy")
+    assert client.dbsize() == 1
     client.config_set(setting, SAFE[setting])
     eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 0, "no rewrite goes on")
     store.claim("r", STAMP).write(b"data")  # the same receiver works once the setting is fixed
@@ -93,13 +95,34 @@ def test_all_unsafe_settings_are_reported_together(client: redis.Redis) -> None:
         RedisReceiver(client).claim("r", STAMP)
 
 
-def test_default_redis_config_is_rejected() -> None:
-    with (
-        LocalRedis(config={"appendonly": "no", "appendfsync": "everysec"}) as server,
-        server.client() as client,
-        pytest.raises(UnsafeStore, match=r"appendonly is 'no'.*appendfsync is 'everysec'"),
-    ):
-        RedisReceiver(client).claim("r", STAMP)
+def test_stock_server_gets_short_advice_only_while_it_has_no_keys() -> None:
+    stock = {"appendonly": "no", "appendfsync": "everysec", "aof-load-truncated": "yes"}
+    with LocalRedis(config=stock) as server, server.client() as client, server.client(db=5) as other:
+        with pytest.raises(UnsafeStore, match=r"appendonly is 'no'.*appendfsync is 'everysec'") as caught:
+            RedisReceiver(client).claim("r", STAMP)
+        assert str(caught.value).endswith(
+            "restart it with --appendonly yes --appendfsync always --aof-load-truncated no"
+        )
+        assert len(str(caught.value)) < 350
+        other.set("other", "data")
+        with pytest.raises(UnsafeStore, match="erases all existing keys"):
+            RedisReceiver(client).claim("r", STAMP)
+
+
+def test_server_without_config_needs_an_assertion_and_must_not_evict_marks() -> None:
+    for policy in ("volatile-lru", "allkeys-lru"):
+        config = {"rename-command": "CONFIG hidden", "maxmemory-policy": policy}
+        with LocalRedis(config=config) as server, server.client() as client:
+            with pytest.raises(UnsafeStore, match="CONFIG GET is unavailable") as caught:
+                RedisReceiver(client).claim("r", STAMP)
+            assert "Grant" not in str(caught.value)
+            store = RedisReceiver(client, durability="asserted")
+            if policy == "allkeys-lru":
+                with pytest.raises(UnsafeStore, match="marks can be evicted"):
+                    store.claim("r", STAMP)
+                assert client.dbsize() == 0
+                client.execute_command("hidden", "SET", "maxmemory-policy", "noeviction")
+            store.claim("r", STAMP).write(b"data")
 
 
 def test_replica_is_rejected(client: redis.Redis, closed_address: str) -> None:
@@ -210,6 +233,7 @@ def test_change_checks_the_server_after_a_read_found_its_functions_gone(client):
 
 def test_server_without_an_append_only_file_is_not_sent_to_the_rewrite(client):
     client.config_set("appendonly", "no", "aof-load-truncated", "yes")
+    client.set("other", "data")
     with pytest.raises(UnsafeStore, match="CONFIG SET aof-load-truncated no") as caught:
         RedisReceiver(client).check()
     assert "docs redis-aof-load-truncated" not in str(caught.value)
