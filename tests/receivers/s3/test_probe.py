@@ -7,6 +7,7 @@ import time
 import warnings
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +15,7 @@ import pytest
 from botocore.awsrequest import AWSPreparedRequest, AWSResponse
 
 from tests.tools.tiers import slow
+from tests.tools.waiting import TIMEOUT
 from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore, UnverifiedStore
 from zkfence_receivers.testing import LocalMoto, LocalS3
 
@@ -330,6 +332,35 @@ def test_pointer_with_an_expiry_date_is_rejected_but_stays_readable(moto):
             change()
     with moto.receiver().snapshot("r").open("rb") as file:
         assert file.read() == b"old"
+
+
+def test_expiry_header_of_a_directory_bucket_is_not_a_rule(moto):
+    moto.client.meta.events.register(
+        "after-call.s3.GetObject", lambda parsed, **_: parsed.update(Expiration="NotImplemented")
+    )
+    moto.receiver().claim("r", stamp(7)).write(b"data")
+    assert moto.data() == b"data"
+
+
+def test_jobs_continue_during_a_check_and_stop_only_if_it_finds_the_store_unsafe(moto, wire, set_rule):
+    store = moto.receiver()
+    handle = store.claim("r", stamp(7))
+
+    def write_meanwhile(_):
+        pool.submit(handle.write, b"during").result(TIMEOUT)
+        return error_response(500)
+
+    with (
+        ThreadPoolExecutor(1) as pool,
+        wire.intercept("GetBucketLifecycleConfiguration", "lifecycle", write_meanwhile),
+        pytest.raises(StoreFailed),
+    ):
+        store.check()
+    assert handle.read() == b"during"
+    set_rule()
+    for refused in (store.check, lambda: handle.write(b"after")):
+        with pytest.raises(UnsafeStore):
+            refused()
 
 
 @pytest.mark.parametrize(("release", "is_safe"), [("4.09", True), ("4.18", False), ("4.23", False), ("4.24", True)])
