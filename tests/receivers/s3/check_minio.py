@@ -1,14 +1,16 @@
 """S3Receiver on real MinIO servers. Only `make test-current` runs this file."""
 
+import socket
 from contextlib import closing
 
 import pytest
+import trustme
 
 from tests.tools.nginx import LocalNginx
-from zkfence_receivers import S3Receiver, UnsafeStore
+from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore
 
 from .test_minio import TestCluster, TestOneDrive  # noqa: F401  # they run with the fixtures below
-from .tools.bucket import Bucket
+from .tools.bucket import Bucket, stamp
 from .tools.harness import DurableHarness, Slow
 from .tools.servers import LocalMinio, connect
 
@@ -44,14 +46,18 @@ class TestConformance(Slow):
             yield harness
 
 
-def check_behind_nginx(server, rule=""):
+def nginx_before(server, rule):
     settings = f"""server {{
         listen 8700;
         location = /mark {{ return 401; }}  # the readiness check of LocalNginx
         {rule}
         location / {{ proxy_set_header Host $http_host; proxy_pass {server.url}; }}
     }}"""
-    with LocalNginx(settings, []) as nginx, closing(connect(nginx.url)) as client:
+    return LocalNginx(settings, [])
+
+
+def check_behind_nginx(server, rule=""):
+    with nginx_before(server, rule) as nginx, closing(connect(nginx.url)) as client:
         return S3Receiver(client, server.bucket).check()
 
 
@@ -67,3 +73,26 @@ def test_cluster_is_refused_behind_nginx(cluster_server):
 def test_minio_with_a_redirected_health_endpoint_is_refused(server):
     with pytest.raises(UnsafeStore, match=r"this MinIO .* redirected"):
         check_behind_nginx(server, "location /minio { return 302 /login; }")
+
+
+def test_small_puts_over_https_follow_a_redirect_and_report_a_rejection(server, tmp_path, monkeypatch):
+    """These PUTs do not wait for 100 Continue, so nginx responds while their bodies are on the way."""
+    authority, pem = trustme.CA(), tmp_path / "server.pem"
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    rule = f"""
+        listen 127.0.0.1:{port} ssl; ssl_certificate {pem}; ssl_certificate_key {pem};
+        add_header x-amz-bucket-region eu-west-1 always;
+        set $summary "$request_method $uri $http_authorization";
+        if ($summary ~ "^PUT .*/us-east-1/") {{ return 301; }}
+        if ($summary ~ "^PUT .*/denied/") {{ return 403; }}"""
+    with nginx_before(server, rule), closing(connect(f"https://127.0.0.1:{port}")) as client:
+        store = S3Receiver(client, server.bucket, prefix="https", durability="asserted")
+        handle = store.claim("r", stamp(1))
+        with pytest.raises(StoreFailed, match="403"):
+            store.claim("denied", stamp(1))
+        handle.write(b"data")
+        assert (handle.read(), store.mark("denied")) == (b"data", None)
