@@ -1,1 +1,3 @@
-"""The whole-job benchmark: the jobs (``_stores``, ``_orms``), their names (``_catalogue``) and the worker process."""
+"""The whole-job benchmark: the jobs (``_stores``, ``_orms``), their names (``_catalogue``), the worker process
+(``_worker``), the workers of one side (``_side``), and the comparison of the sides (``_comparison``).
+"""

@@ -11,6 +11,7 @@ import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
+from itertools import cycle
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, ClassVar, Final, TypeAlias
@@ -40,21 +41,23 @@ from ._http import replace_durably, serving_files
 
 Job: TypeAlias = Callable[[], None]
 Link: TypeAlias = Callable[[int], int]  # maps a server's port to the port that workers use
+Address: TypeAlias = Callable[[Link], str]  # returns a store's address behind a link
 
-ACCOUNTS: Final = 500
+ACCOUNTS: Final = 100
 
 
 class Store(ABC):
     """A store with one job for each of its ``sides``. A worker calls the method that is named after its side."""
 
     sides: ClassVar[tuple[str, ...]] = ("fenced", "kazoo")
+    warm_up_jobs: ClassVar[int] = 20
 
     def __init__(self, address: str) -> None:
         self.address = address
 
     @classmethod
     @abstractmethod
-    def serve(cls, link: Link) -> AbstractContextManager[str]:
+    def serve(cls) -> AbstractContextManager[Address]:
         """Start the store with durable settings, and yield its address."""
 
     @abstractmethod
@@ -117,9 +120,9 @@ class _Report(Store):
 class RedisReport(_Report):
     @classmethod
     @contextmanager
-    def serve(cls, link: Link) -> Iterator[str]:
+    def serve(cls) -> Iterator[Address]:
         with LocalRedis() as server:
-            yield server.url.replace(f":{server.port}", f":{link(server.port)}")
+            yield lambda link: server.url.replace(f":{server.port}", f":{link(server.port)}")
 
     def _receiver(self) -> Receiver:
         self._client = redis.from_url(self.address)
@@ -135,10 +138,10 @@ class RedisReport(_Report):
 class FileReport(_Report):
     @classmethod
     @contextmanager
-    def serve(cls, link: Link) -> Iterator[str]:
+    def serve(cls) -> Iterator[Address]:
         with TemporaryDirectory() as folder:
             FileReceiver(Path(folder, "fenced")).close()
-            yield folder
+            yield lambda _: folder
 
     def _receiver(self) -> Receiver:
         self._path = Path(self.address, self._name)
@@ -156,9 +159,9 @@ class FileReport(_Report):
 class S3Report(_Report):
     @classmethod
     @contextmanager
-    def serve(cls, link: Link) -> Iterator[str]:
+    def serve(cls) -> Iterator[Address]:
         with LocalS3() as server:
-            yield f"http://127.0.0.1:{link(server.port)}/{server.bucket}"
+            yield lambda link: f"http://127.0.0.1:{link(server.port)}/{server.bucket}"
 
     def _receiver(self) -> Receiver:
         url, _, self._bucket = self.address.rpartition("/")
@@ -183,9 +186,9 @@ class GatewayReport(_Report):
 
     @classmethod
     @contextmanager
-    def serve(cls, link: Link) -> Iterator[str]:
+    def serve(cls) -> Iterator[Address]:
         with TemporaryDirectory() as folder, serving_files(Path(folder)) as port:
-            yield f"http://127.0.0.1:{link(port)}"
+            yield lambda link: f"http://127.0.0.1:{link(port)}"
 
     def _receiver(self) -> Receiver:
         self._pool = urllib3.PoolManager()
@@ -200,11 +203,16 @@ class GatewayReport(_Report):
 
 
 class _Accounts(Store):
-    """A job reads and updates a random account. The fenced side's table is protected, except in SQLite."""
+    """A job reads and updates an account, in shuffled order. The fenced side's table is protected, except in SQLite."""
 
     sides: ClassVar[tuple[str, ...]] = ("fenced", "kazoo", "for_update")
+    warm_up_jobs = ACCOUNTS  # uses every lock and mark once
     _value: ClassVar[str] = "%s"
     _is_temporary: ClassVar[bool] = False
+
+    def __init__(self, address: str) -> None:
+        super().__init__(address)
+        self._keys = cycle(random.sample(range(ACCOUNTS), ACCOUNTS))
 
     @abstractmethod
     def _receiver(self) -> Any: ...
@@ -221,7 +229,7 @@ class _Accounts(Store):
             connection.commit()
 
     def _key(self) -> int:
-        return random.randrange(ACCOUNTS)  # noqa: S311
+        return next(self._keys)
 
     def _work(self, connection: Any, table: str, key: int, suffix: str = "") -> None:
         cursor = connection.cursor()
@@ -271,12 +279,12 @@ class _Accounts(Store):
 class PostgresAccounts(_Accounts):
     @classmethod
     @contextmanager
-    def serve(cls, link: Link) -> Iterator[str]:
+    def serve(cls) -> Iterator[Address]:
         with LocalPostgres() as server, PostgresReceiver(server.dsn) as store:
             cls(server.dsn)._create_tables()
             store.migrate()
             store.protect("fenced", resource="row-{id}")
-            yield server.dsn_at(link(server.port))
+            yield lambda link: server.dsn_at(link(server.port))
 
     def _receiver(self) -> PostgresReceiver:
         return PostgresReceiver(self.address)
@@ -289,6 +297,7 @@ class PostgresOrders(PostgresAccounts):
     """A job inserts a new order, so every lock is new. zkfence's locks are temporary; kazoo's nodes stay."""
 
     sides = ("fenced", "kazoo")
+    warm_up_jobs = Store.warm_up_jobs
     _is_temporary = True
 
     def _key(self) -> int:
@@ -301,12 +310,12 @@ class PostgresOrders(PostgresAccounts):
 class MariaDBAccounts(_Accounts):
     @classmethod
     @contextmanager
-    def serve(cls, link: Link) -> Iterator[str]:
+    def serve(cls) -> Iterator[Address]:
         with LocalMariaDB() as server, MySQLReceiver(server.url) as store:
             cls(server.url)._create_tables()
             store.migrate(routines=True)
             store.protect("fenced", resource="row-{id}")
-            yield server.url_at(link(server.port))
+            yield lambda link: server.url_at(link(server.port))
 
     def _receiver(self) -> MySQLReceiver:
         return MySQLReceiver(self.address)
@@ -323,10 +332,10 @@ class SqliteAccounts(_Accounts):
 
     @classmethod
     @contextmanager
-    def serve(cls, link: Link) -> Iterator[str]:
+    def serve(cls) -> Iterator[Address]:
         with TemporaryDirectory() as folder:
             cls(f"{folder}/shop.db")._create_tables()
-            yield f"{folder}/shop.db"
+            yield lambda _: f"{folder}/shop.db"
 
     def _receiver(self) -> SqliteReceiver:
         return SqliteReceiver(self.address)

@@ -1,4 +1,8 @@
-"""A worker that runs one side's job. It reads a duration in seconds from each line of stdin, and responds in JSON."""
+"""A worker that runs one side's jobs. Each line of stdin is a command in JSON, and gets one line in response.
+
+The first command names a store and a side. A child process then handles the commands up to ``["close"]``, after which
+the worker can open another store. Each store thus gets a new process, without the time that the imports take.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,22 @@ from kazoo.client import KazooClient
 import zkfence
 
 from ._catalogue import STORES
+from ._stores import Job
 
 
-def main(name: str, side: str, hosts: str, address: str) -> None:
+def _respond(**response: float) -> None:
+    print(json.dumps(response), flush=True)  # noqa: T201
+
+
+def _run(job: Job, at_least: int, duration: float) -> None:
+    jobs, start, cpu = 0, time.monotonic(), time.process_time()
+    while (seconds := time.monotonic() - start) < duration or jobs < at_least:
+        job()
+        jobs += 1
+    _respond(jobs=jobs, seconds=seconds, cpu=time.process_time() - cpu)
+
+
+def _serve(name: str, side: str, hosts: str, address: str) -> None:
     store = STORES[name](address)
     if side == "fenced":
         job = store.fenced(zkfence.connect(hosts))
@@ -24,17 +41,26 @@ def main(name: str, side: str, hosts: str, address: str) -> None:
         job = store.kazoo(zk)
     else:
         job = getattr(store, side)()
+    _respond()
     for line in sys.stdin:
-        if line.strip() == "total":
-            print(json.dumps({"total": store.total(side)}), flush=True)  # noqa: T201
-            continue
-        jobs, start, cpu = 0, time.monotonic(), time.process_time()
-        while (seconds := time.monotonic() - start) < float(line) or not jobs:
-            job()
-            jobs += 1
-        print(json.dumps({"jobs": jobs, "seconds": seconds, "cpu": time.process_time() - cpu}), flush=True)  # noqa: T201
+        match json.loads(line):
+            case ["run", at_least, duration]:
+                _run(job, at_least, duration)
+            case ["total"]:
+                _respond(total=store.total(side))
+            case ["close"]:
+                break
+    os._exit(0)  # the servers are temporary, so nothing needs to be closed
+
+
+def main() -> None:
+    for line in sys.stdin:
+        if not os.fork():
+            _serve(*json.loads(line))
+        if os.wait()[1]:
+            sys.exit(1)
+        _respond()
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
-    os._exit(0)  # the servers are temporary, so nothing needs to be closed
+    main()

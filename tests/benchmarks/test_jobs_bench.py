@@ -1,19 +1,55 @@
-"""Smoke test for `python -m benchmarks.jobs`."""
+"""`python -m benchmarks.jobs`: its statistics, and short runs."""
+
+import itertools
+import random
+from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
+from benchmarks._common._worker_process import WorkerFailed
 from benchmarks._jobs._catalogue import STORES
+from benchmarks._jobs._comparison import Ratio, alternate
+from benchmarks._jobs._side import Side, Slice
 from benchmarks.jobs import main
+
+
+def test_interval_of_100_rounds_spans_the_40th_to_the_61st_ratio():
+    assert Ratio.of([Slice(rate, 0) for rate in range(100, 0, -1)], [Slice(1, 0)] * 100) == (50.5, 40, 61)
+
+
+def test_difference_of_ten_percent_shows_although_the_machines_speed_halves_and_jobs_stall(monkeypatch):
+    chance, turns = random.Random(1), itertools.count()
+    monkeypatch.setattr(random, "sample", chance.sample)
+
+    def side(rate):
+        def run():
+            speed = 0.5 if next(turns) // 15 % 2 else 1
+            return Slice(rate * speed * chance.gauss(1, 0.05) * chance.choice([0.1, *[1] * 19]), 0)
+
+        return run
+
+    ratio = Ratio.of(*alternate([side(90), side(100)], margin=0.015, seconds=600))
+    assert ratio.margin <= 0.015
+    assert ratio.median == pytest.approx(0.9, abs=0.03)
+
+
+def test_job_that_is_missing_from_the_store_fails_the_run():
+    worker = SimpleNamespace(request=lambda *_, **__: {"jobs": 3, "seconds": 1, "cpu": 1, "total": 2})
+    side = Side([worker], "files", "fenced", [], Counter())
+    side.run(1, 1)
+    with pytest.raises(WorkerFailed, match=r"completed \[3\] jobs"):
+        side.close()
 
 
 @pytest.mark.parametrize(
     "stores", [pytest.param(["files"], marks=pytest.mark.slow), pytest.param(list(STORES), marks=pytest.mark.long)]
 )
 def test_reported_ratio_is_fenced_rate_divided_by_kazoo_rate(stores, capsys):
-    short = "--servers=1 --rounds=1 --seconds=0.2 --warm-up=0.1 --processes=2 --latency=1"
-    main([f"--only={','.join(stores)}", *short.split()])
-    rows = [line.strip("| ").split(" | ") for line in capsys.readouterr().out.splitlines()[-len(stores) :]]
-    assert [row[0] for row in rows] == stores
+    one_round = "--servers=1 --seconds=0.001 --warm-up=0.1 --processes=2 --latency=0,1"
+    main([f"--only={','.join(stores)}", *one_round.split()])
+    rows = [line.strip("| ").split(" | ") for line in capsys.readouterr().out.splitlines()[-2 * len(stores) :]]
+    assert [row[:2] for row in rows] == [[store, latency] for store in stores for latency in "01"]
     for row in rows:
         ratio = float(row[3].split("**")[1])
         fenced, kazoo = map(float, row[4].split(", "))
