@@ -26,6 +26,7 @@ AOF_PAGE, USER_PAGE = "redis-aof-load-truncated.md", "redis-default-user.md"
 HISTORY, COPY, REWRITE, APPLY = code_blocks(AOF_PAGE, "Steps")
 (STRICT,) = inline_code(AOF_PAGE, "Steps", "aof-load-truncated no")
 (REPLAY_FAILED,) = inline_code(AOF_PAGE, "Steps", "Commands failed")
+(INTERRUPTED,) = inline_code(AOF_PAGE, "Steps", "Interrupted")
 (NESTED,) = inline_code(AOF_PAGE, "Steps", "MULTI [^`]+")
 (CHECK,) = code_blocks(AOF_PAGE, "Check the result")
 (FIND_INTERRUPTED,) = code_blocks(AOF_PAGE, "Correcting the data after two starts")
@@ -274,12 +275,18 @@ def test_operator_who_is_logged_in_as_the_default_user_is_not_locked_out(cleanup
     assert site.client.acl_list() == before
 
 
+def find_interrupted(site, directory):
+    return "".join(site.run(FIND_INTERRUPTED.replace("FILE", str(file))) for file in directory.rglob("*.incr.aof"))
+
+
 def turn_off_loading(site):
     """Follow the steps up to the correction, and return whether the server has started twice."""
     history = site.run(HISTORY)
     assert not re.search("dropped=[1-9]", history)
     has_started_twice = (
         any("torn=yes" in line and after.startswith("START") for line, after in pairwise(history.splitlines()))
+        or "torn=yes" in history.partition("\n")[0]
+        or ("torn=yes" not in history and INTERRUPTED in find_interrupted(site, site.server.folder))
         or REPLAY_FAILED in site.run(CHECK, status=1)
         or NESTED in site.log.read_text()
     )
@@ -302,6 +309,14 @@ def crashed(cleanup, executable):
     return site
 
 
+def test_server_that_has_never_crashed_needs_no_correction(cleanup, executable):
+    site = Site(cleanup, executable)
+    site.sell(range(20))
+    site.server.restart()
+    assert not turn_off_loading(site)
+    site.assert_intact(20)
+
+
 def test_rewrite_after_a_crash_keeps_later_writes(crashed):
     assert "zkfence docs redis-aof-load-truncated" in crashed.run(CHECK, status=1)
     assert "torn=yes" in crashed.run(HISTORY)
@@ -317,9 +332,7 @@ def test_damage_is_found_after_two_starts(crashed):
     orders, sold = site.client.scard("orders"), int(site.client.get("sold"))
 
     assert turn_off_loading(site)
-    found = "".join(
-        site.run(FIND_INTERRUPTED.replace("FILE", str(file))) for file in Path(site.copy).rglob("*.incr.aof")
-    )
+    found = find_interrupted(site, Path(site.copy))
     # Depending on its version, the server has applied half of the pipeline, or lost the later ones.
     if orders != sold:
         assert "SADD orders never acknowledged" in found
@@ -338,8 +351,7 @@ def test_second_start_is_noticed_although_the_log_lacks_the_first(crashed, logle
     site.log.unlink()
     configure(site.server, f"loglevel {loglevel}")
     site.server.restart()
-    if "torn=yes" not in site.run(HISTORY):
-        assert site.client.scard("orders") != int(site.client.get("sold"))
+    assert (site.client.scard("orders"), site.client.get("sold")) != (30, b"30")
 
     assert turn_off_loading(site)
     site.write_right_values(range(30))
