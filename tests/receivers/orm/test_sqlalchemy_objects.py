@@ -7,16 +7,9 @@ import pickle
 import signal
 
 import pytest
-from sqlalchemy import JSON, ForeignKey, Integer, TypeDecorator, select
-from sqlalchemy.orm import (
-    DeclarativeBase,
-    aliased,
-    contains_eager,
-    mapped_column,
-    relationship,
-    selectinload,
-    with_loader_criteria,
-)
+from sqlalchemy import JSON, Column, ForeignKey, Integer, MetaData, Table, TypeDecorator, select
+from sqlalchemy.ext.mutable import Mutable
+from sqlalchemy.orm import DeclarativeBase, mapped_column, relationship
 
 from zkfence import LockLost
 from zkfence_receivers import ReceiverError, StaleToken
@@ -157,25 +150,42 @@ def test_unchanged_objects_are_refreshed_and_stay_readable(db, orm, thing):
 
 
 @only(SyncSession)
-@pytest.mark.parametrize("how", ["and_", "contains_eager", "criteria"])
-def test_collection_that_may_be_filtered_must_be_queried_again(db, orm, how):
-    db.sql("INSERT INTO things (id, value, parent_id) VALUES (3, 3, 1)")
-    part, query = aliased(Thing), select(Thing).filter_by(id=1)
-    query = {
-        "and_": query.options(selectinload(Thing.parts.and_(Thing.value == 2))),
-        "contains_eager": query.join(part, Thing.parts)
-        .where(part.value == 2)
-        .options(contains_eager(Thing.parts.of_type(part))),
-        "criteria": query.options(selectinload(Thing.parts), with_loader_criteria(Thing, Thing.value <= 2)),
-    }[how]
-    thing = orm.session.scalars(query).unique().one()
-    orm.end("commit")
-    with old_object(), orm.job({"r": Grant(7)}):
-        thing.parts.clear()
+def test_object_that_was_expunged_can_return_only_to_the_same_block(db, orm):
     with orm.job({"r": Grant(7)}):
-        orm.session.expire_all()
-        orm.session.scalars(query).unique().one().parts.clear()
-    assert set(db.things) == {1, 3}
+        thing = orm.get()
+        orm.session.expunge_all()
+        thing.value += 1
+        orm.session.add(thing)
+        orm.session.flush()
+        orm.session.expunge_all()
+    with old_object(), orm.job({"r": Grant(8)}):
+        orm.session.add(thing)
+    assert db.things[1] == 1
+
+
+class Settings(Mutable, dict):
+    """Has no ``__getstate__``, so it cannot be pickled once it belongs to an object."""
+
+    @classmethod
+    def coerce(cls, key, value):
+        return value if value is None or isinstance(value, cls) else cls(value)
+
+
+class Configured(Base):
+    __table__ = Table("things", MetaData(), Column("id", Integer, primary_key=True), Column("data", JSON))
+
+
+Settings.associate_with_attribute(Configured.data)
+
+
+@only(SyncSession, on=Postgres)
+def test_value_that_cannot_be_pickled_does_not_count_as_changed(db, orm):
+    held = orm.session.get(Configured, 1)
+    for token in (7, 9):
+        with orm.job({"r": Grant(token)}):
+            held.data = {"n": held.data["n"] + 1}
+        db.take_over("""UPDATE things SET data = '{"n": 5}' WHERE data->>'n' = '1'""", token + 1)
+    assert db.sql("SELECT data FROM things WHERE id = 1") == [({"n": 6},)]
 
 
 @only(*SESSIONS)
