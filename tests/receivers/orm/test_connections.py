@@ -4,6 +4,7 @@
 
 import contextlib
 import contextvars
+import importlib
 import os
 import sys
 
@@ -80,6 +81,22 @@ def test_write_after_reconnect_is_rejected(db, orm):
     assert db.things == {1: 222, 2: 2}
 
 
+@only(Django, on=Postgres)
+@pytest.mark.parametrize("form", ["composed", "bytes"])
+def test_statement_that_is_not_a_string_is_checked_by_its_text(db, orm, open_orm, form):
+    sql, other = importlib.import_module(f"{orm.session.Database.__name__}.sql"), open_orm()
+
+    def statement(text):
+        return text.format("things").encode() if form == "bytes" else sql.SQL(text).format(sql.Identifier("things"))
+
+    with orm.job({"r": Grant(7)}):
+        assert other.run(statement("SELECT value FROM {}")) == [(0,)]
+        orm.run(statement("UPDATE {} SET value = 1"))
+    with pytest.raises(TypeError, match="not the fenced connection"), orm.job({"r": Grant(8)}):
+        other.run(statement("UPDATE {} SET value = 2"))
+    assert db.things == {1: 1}
+
+
 @only(SyncSession, Django)
 def test_orm_write_in_block_without_session_is_refused(db, orm):
     with orm.claim().transaction(), pytest.raises(TypeError, match="not the fenced connection"):
@@ -128,6 +145,20 @@ def test_writes_before_block_are_rejected_and_rolled_back(db, orm):
         pytest.fail("the block must not run")
     db.take_over("UPDATE things SET value = value + 1")
     assert db.things == {1: 1}
+
+
+@only(SyncSession, Mysqlclient, on=MariaDB)
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_two_phase_session_is_rejected_on_mysql(db, open_orm, has_begun):
+    orm = open_orm(twophase=True)
+    if has_begun:
+        orm.add(2)
+    with pytest.raises(TypeError, match="without twophase=True"), orm.job({"r": Grant(7)}):
+        pytest.fail("the block must not run")
+    assert (db.things, db.store.mark("r")) == ({1: 0}, None)
+    with Session(orm.engine) as session, db.store.transaction("r", Grant(7), session):  # the pool's only connection
+        session.add(Thing(id=3, value=3))
+    assert db.things == {1: 0, 3: 3}
 
 
 @only(SyncSession)
