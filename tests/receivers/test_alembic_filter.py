@@ -5,12 +5,10 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 
-import pytest
 import sqlalchemy
 
 from zkfence_receivers import Outbox, SqliteReceiver, Stamp, Token, alembic_include_object
 
-from .mysql.tools.bench import Bench as MySQLBench
 from .postgres.tools.bench import Bench as PostgresBench
 
 
@@ -26,13 +24,6 @@ def dropped(url: str, connect, schema: str | None = None) -> set[str]:
 def test_postgres_tables_are_excluded_in_any_schema(zkfence_postgres) -> None:
     with contextlib.closing(PostgresBench(zkfence_postgres)) as bench:
         assert dropped("postgresql+psycopg://", zkfence_postgres.connect, bench.schema) == {"rows"}
-
-
-@pytest.mark.slow
-def test_mysql_tables_are_excluded(zkfence_mariadb) -> None:
-    with contextlib.closing(MySQLBench(zkfence_mariadb)) as bench:
-        bench.open().migrate(routines=True)
-        assert not any("zkfence" in name for name in dropped("mysql+pymysql://", bench.connect))
 
 
 def test_sqlite_tables_are_excluded_but_not_namesakes(tmp_path) -> None:

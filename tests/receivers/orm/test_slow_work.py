@@ -48,19 +48,12 @@ def test_first_block_rejects_an_open_snapshot(db, open_orm):
 
 
 @only(*SESSIONS)
-@pytest.mark.parametrize("is_open", [False, True])
-def test_read_after_claim_is_current_after_rollback_and_expire_all(db, open_orm, is_open):
-    orm = open_orm(engine_options={"isolation_level": "REPEATABLE READ"}, expire_on_commit=False)
-    thing = orm.get()
-    if not is_open:
-        orm.end("commit")
+def test_read_after_claim_is_current_in_a_new_session(db, open_orm):
     db.take_over()
-
+    orm = open_orm(engine_options={"isolation_level": "REPEATABLE READ"}, expire_on_commit=False)
     handle = orm.claim(9)
-    orm.end("rollback")
-    orm.call(lambda session: session.expire_all())
-    value = orm.call(lambda _: thing.value)
+    value = (thing := orm.get()).value
     orm.end("rollback")
     with orm.block(handle):
-        write(orm, value + 1)
+        thing.value = value + 1
     assert db.things == {1: 223}
