@@ -6,7 +6,8 @@ handle.
 
 Source layout, for maintainers:
 
-- Contract: ``_receiver`` and ``_receiver_async`` define receivers and handles, and ``aio`` exports the asyncio API.
+- Contract: ``_receiver`` and ``_receiver_async`` define receivers and handles, ``_request`` and ``_reset`` define what
+  they ask of a store, and ``aio`` exports the asyncio API.
 - Shared with ``zkfence``: ``words`` (public types and the admission rule), ``events`` and ``_shared`` (utilities).
 - Stores: ``_memory``, ``_files``, ``_object_store``, ``_redis``, ``_postgres``, ``_mysql``, ``_sqlite`` and ``_http``.
   ``_urls`` opens them by URL, and ``endpoints`` adds fencing to custom web services.
@@ -20,7 +21,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from . import words
-from ._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
+from ._receiver import Handle, Receiver
+from ._request import ABSENT, EXISTED, Reply, Request
+from ._reset import Reset
 from ._shared import _exports
 from ._streams._snapshot import Snapshot
 from ._versions._dataset import Dataset

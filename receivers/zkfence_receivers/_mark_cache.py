@@ -6,7 +6,7 @@ import threading
 from collections import OrderedDict
 from typing import Final
 
-from ._receiver import Request
+from ._request import Request
 from ._shared._fork import notice_fork, register_fork_hook
 from .words import Mark, Verdict, admit
 from .words._stamp import is_numbered

@@ -5,7 +5,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 
-from ._receiver import ABSENT, EXISTED, Receiver, Reply, Request, Reset
+from ._receiver import Receiver
+from ._request import ABSENT, EXISTED, Reply, Request
+from ._reset import Reset
 from .words import Action, Mark, ReceiverError, Token, Verdict, check_name, with_reply
 from .words._admit import floor_of
 

@@ -14,8 +14,10 @@ from weakref import WeakKeyDictionary
 
 from . import _receiver as _blocking
 from ._health import RESOURCE, UNCLAIMED_READ, Durability, StoreReport, trial_requests
-from ._receiver import Reply, Request, Reset, check_payload, grantless_read, retry_warning, stamped_request
+from ._receiver import retry_warning
+from ._request import Reply, Request, check_payload, grantless_read, stamped_request
 from ._request_events import timed_request
+from ._reset import Reset
 from ._shared import _listeners
 from .words import (
     Action,

@@ -8,7 +8,7 @@ from tests.simulation.decisions import Deviation
 from tests.simulation.exhaust import command, every_run, replay
 from tests.simulation.mutants import Mutant
 from tests.simulation.small_world import CONFIGURATIONS
-from zkfence_receivers._receiver import Request
+from zkfence_receivers._request import Request
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,7 @@ from zkfence._core._layout import (
     parse_node_name,
 )
 from zkfence._core._queue import Granted
-from zkfence_receivers._receiver import Request
+from zkfence_receivers._request import Request
 from zkfence_receivers.words import CLAIMS, Action, Mark, MarkCorrupt, StaleToken, Token, WrongNamespace, digest_of
 
 from .zookeeper import Leader, Tree

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from zkfence_receivers._receiver import Reply, Request
+from zkfence_receivers._request import Reply, Request
 from zkfence_receivers.words import Action, Decision, Mark, MarkCorrupt, Refused, Token, Verdict
 from zkfence_receivers.words._admit import floor_of
 

@@ -10,7 +10,7 @@ from zkfence._core import _operations as core
 from .formatting import describe
 
 if TYPE_CHECKING:
-    from zkfence_receivers._receiver import Request
+    from zkfence_receivers._request import Request
 
     from .client import Client
 

@@ -18,7 +18,7 @@ from zkfence._core._release import leave, leave_all
 from zkfence._core._semaphore import SlotAcquisition
 from zkfence._core._shared_epoch import share_epoch
 from zkfence._errors import EpochExhausted, LockLost
-from zkfence_receivers._receiver import Reply, Request
+from zkfence_receivers._request import Reply, Request
 from zkfence_receivers.words import Action, MarkCorrupt, Mode, Refused, Stamp, Stamps
 
 from .checker import Holding

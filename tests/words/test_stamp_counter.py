@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from zkfence_receivers import InvalidStamp, MemoryReceiver, Mode, OutOfOrder, Reply, Stamp, Token
-from zkfence_receivers._receiver import Request
+from zkfence_receivers._request import Request
 from zkfence_receivers.words import MAX_OP, StampedClaimant, Stamps
 
 

@@ -6,7 +6,8 @@ import json
 from types import TracebackType
 from typing import Self
 
-from .._receiver import ABSENT, EXISTED, Receiver, Reply, Request, check_payload
+from .._receiver import Receiver
+from .._request import ABSENT, EXISTED, Reply, Request, check_payload
 from ..words import (
     CLAIMS,
     Action,

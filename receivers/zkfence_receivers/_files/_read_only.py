@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO, TypeVar
 
-from .._receiver import grantless_read
+from .._request import grantless_read
 from .._streams._snapshot import Snapshot
 from ..words import ReceiverError, Token, Unfenced
 from ._directory import Descriptor, Source

@@ -5,7 +5,7 @@ from __future__ import annotations
 from urllib3 import BaseHTTPResponse
 from urllib3.exceptions import ClosedPoolError, ConnectTimeoutError, HTTPError, NewConnectionError, ProtocolError
 
-from .._receiver import Request
+from .._request import Request
 from ..words import CLAIMS, Action, OutcomeUnknown, ReceiverError, StoreFailed
 
 

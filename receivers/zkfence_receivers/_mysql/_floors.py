@@ -14,7 +14,7 @@ import pymysql
 from pymysql.constants import ER
 
 from .._health import RESOURCE
-from .._receiver import Request
+from .._request import Request
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import REJECTIONS
 from ..words import Action, Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token

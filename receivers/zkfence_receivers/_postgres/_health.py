@@ -9,7 +9,7 @@ from typing import Final
 import psycopg
 
 from .._health import LOCK, RESOURCE, UNCLAIMED_READ, StoreReport
-from .._receiver import Request
+from .._request import Request
 from .._sql._health import add_protected_tables, listing_protected_tables, trial_request
 from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import Mark, ReceiverError, StaleToken, Token, UnsafeStore

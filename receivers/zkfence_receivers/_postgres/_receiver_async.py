@@ -11,8 +11,9 @@ from typing import Any, Final, Literal, TypeVar, overload
 import psycopg
 
 from .._health import Durability, StoreReport
-from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver
+from .._request import Reply, Request
+from .._reset import Reset
 from .._shared._durations import Duration
 from .._sql._job import Grants, IsolationLevel, Job, check_isolation_level
 from .._sql._lost_responses import BlockRequest

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, TypeAlias, TypeVar
 
-from .._receiver import FORGOTTEN, FORGOTTEN_ADVICE, Request
+from .._request import FORGOTTEN, FORGOTTEN_ADVICE, Request
 from ..words import Mark, MarkCorrupt, Mode, Stamp, StoreFailed, Token, Verdict
 
 T = TypeVar("T")

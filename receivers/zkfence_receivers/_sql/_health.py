@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 
 from .._health import LOCK, RESOURCE, UNCLAIMED_READ, StoreReport
-from .._receiver import Receiver, Request
+from .._receiver import Receiver
+from .._request import Request
 from ..words import Action, ReceiverError, StaleToken, Stamp, Token
 from ._lost_responses import BlockRequest
 from ._protection import ProtectedTable

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from .._receiver import Request, Reset
+from .._request import Request
+from .._reset import Reset
 from ..words import MAX_OP, InvalidToken, Mark, MarkCorrupt, Mode, Token, UnsafeStore, encode_component
 
 FORMAT: Final = 1

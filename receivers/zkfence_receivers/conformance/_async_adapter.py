@@ -9,7 +9,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from .. import aio
-from .._receiver import Handle, Receiver, Reply, Request, Reset
+from .._receiver import Handle, Receiver
+from .._request import Reply, Request
+from .._reset import Reset
 from ..words import Claimant, Mark, Stamp, Token
 from ._harness import AnyReceiver, Opened
 

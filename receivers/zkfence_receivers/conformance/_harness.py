@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final
 
 from .. import _receiver as _blocking
 from .. import aio
-from .._receiver import Reply
+from .._request import Reply
 from ..words import Mark, Stamp
 
 AnyReceiver = _blocking.Receiver | aio.Receiver

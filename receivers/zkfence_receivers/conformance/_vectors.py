@@ -10,7 +10,7 @@ from importlib.resources import files
 from itertools import product
 from typing import Any, Final
 
-from .._receiver import ABSENT, EXISTED, Request
+from .._request import ABSENT, EXISTED, Request
 from ..words import Action, Mark, Mode, Stamp, Token, Verdict, admit, with_reply
 
 _TABLE: Final[dict[str, Any]] = json.loads(files("zkfence_receivers").joinpath("admit_vectors.json").read_text("utf-8"))

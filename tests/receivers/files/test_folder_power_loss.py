@@ -13,7 +13,7 @@ import pytest
 
 from zkfence_receivers import FileReceiver, Stamp, ZkfenceError
 from zkfence_receivers._files._folder_files import Changes, encode_changes
-from zkfence_receivers._receiver import Request
+from zkfence_receivers._request import Request
 from zkfence_receivers.words import Action, Mark
 
 from .tools.disk import Acknowledged, Disk, Event, Layout, Recorder, Sent, fsyncs_of, put

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from zkfence_receivers import FileReceiver, MemoryReceiver, Receiver, Refused, Stamp
 from zkfence_receivers._files._root import Keeping
-from zkfence_receivers._receiver import Reply, Request
+from zkfence_receivers._request import Reply, Request
 from zkfence_receivers.words import Action, AlreadyApplied, Mode
 
 # Small value ranges make equal, adjacent and out-of-order stamps common.

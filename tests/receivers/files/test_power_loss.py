@@ -16,7 +16,7 @@ import pytest
 
 from zkfence_receivers import FileReceiver, Stamp, Unfenced, ZkfenceError
 from zkfence_receivers._files._root import Keeping
-from zkfence_receivers._receiver import Request
+from zkfence_receivers._request import Request
 from zkfence_receivers.words import Action, Mark
 
 from .tools.disk import TAG, Acknowledged, Disk, Event, File, Layout, Recorder, Sent, fsyncs_of, put

@@ -8,7 +8,7 @@ from dataclasses import replace
 from types import TracebackType
 from typing import Any, Final, Self
 
-from ..._receiver import Reply, Request
+from ..._request import Reply, Request
 from ...words import ReceiverError
 from ...words._stamp import is_numbered
 from .._claims import Claims

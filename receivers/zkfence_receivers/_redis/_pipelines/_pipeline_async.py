@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any, Self
 
-from ..._receiver import Reply, Request
+from ..._request import Reply, Request
 from .._claims import Claims
 from ._pipeline import PipelineBase
 from ._recorder import Encoder

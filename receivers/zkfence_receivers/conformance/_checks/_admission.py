@@ -8,7 +8,8 @@ from typing import ClassVar, Final
 
 import pytest
 
-from ..._receiver import Receiver, Reply, Request
+from ..._receiver import Receiver
+from ..._request import Reply, Request
 from ...words import Action, Mark, Mode, ReceiverError, Stamp, Token
 from .._grant import LOCK
 from .._vectors import VECTORS, Oracle, history

@@ -9,7 +9,8 @@ from typing import Final
 
 import pytest
 
-from ..._receiver import Receiver, Reply, Request
+from ..._receiver import Receiver
+from ..._request import Reply, Request
 from ...words import Action, Mark, Refused, Stamp, ZkfenceError
 from .._async_adapter import open_blocking, unwrap
 from .._grant import Grant

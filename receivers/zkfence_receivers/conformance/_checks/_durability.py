@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 
-from ..._receiver import Handle, Reset
+from ..._receiver import Handle
+from ..._reset import Reset
 from ...words import (
     MarkCorrupt,
     OutcomeUnknown,

@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from ..._receiver import Handle, Receiver, Request
+from ..._receiver import Handle, Receiver
+from ..._request import Request
 from ...words import Action, OutOfOrder, StaleToken, Stamp, StoreFailed, TokenCollision, WrongLock
 from .._grant import Grant, stamp
 from ._base import Checks

@@ -6,7 +6,7 @@ The store accepts stale requests for report-2, and acknowledges but drops worker
 from dataclasses import replace
 
 from zkfence_receivers import FileReceiver
-from zkfence_receivers._receiver import Reply, Request
+from zkfence_receivers._request import Reply, Request
 from zkfence_receivers.words import Action
 
 _original_perform = FileReceiver.perform

@@ -21,7 +21,7 @@ from typing import Any, Final
 from zkfence_receivers import FileReceiver, OutcomeUnknown, Stamp, StoreFailed
 from zkfence_receivers._files._directory import ATTRIBUTE
 from zkfence_receivers._files._root import Keeping
-from zkfence_receivers._receiver import Request
+from zkfence_receivers._request import Request
 from zkfence_receivers.words import Action, Mark
 
 CHANGES: Final = ("open", "pwrite", "write", "setxattr", "fchmod", "fsync", "rename", "unlink")

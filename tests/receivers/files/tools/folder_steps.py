@@ -16,7 +16,7 @@ from file_steps import LOCK, FaultInjector, Interrupt, kill_self, open_files, st
 from zkfence_receivers import FileReceiver, OutcomeUnknown, StoreFailed
 from zkfence_receivers._files._folder_files import Changes, encode_changes
 from zkfence_receivers._files._root import Keeping
-from zkfence_receivers._receiver import Request
+from zkfence_receivers._request import Request
 from zkfence_receivers.words import Action, Mark
 
 RESOURCE: Final = "job"
