@@ -6,6 +6,7 @@ from contextlib import closing, contextmanager
 from unittest import mock
 
 import pytest
+from botocore.exceptions import HTTPClientError
 
 from tests.tools.waiting import TIMEOUT, eventually
 from zkfence_receivers import S3Receiver, StoreFailed
@@ -28,7 +29,7 @@ def bucket(zkfence_moto):
 
 
 @contextmanager
-def stalled(bucket, *, after=0):
+def stalled(bucket, *, after=0, attempts=1):
     """Answer ``after`` requests of this thread, and interrupt its next one. Other threads wait until the block ends."""
     main, resumed, sent = threading.current_thread(), threading.Event(), []
     pool = type(bucket.client._endpoint.http_session._manager.connection_from_url(bucket.client.meta.endpoint_url))
@@ -45,7 +46,7 @@ def stalled(bucket, *, after=0):
 
     with mock.patch.object(pool, "urlopen", stall):
         yield
-        assert len(sent) == after + 1, "the interrupted thread must not wait for the store again"
+        assert len(sent) == after + attempts, "the interrupted thread must not wait for the store again"
         resumed.set()
 
 
@@ -65,6 +66,15 @@ def test_time_limit_ends_a_read_and_a_first_request(bucket):
         with stalled(bucket), pytest.raises(TimeLimit):
             request()
     assert bucket.handle.read() == b"old"
+
+
+@pytest.mark.parametrize("mode", ["legacy", "standard"])
+def test_time_limit_is_not_retried_but_the_programs_own_calls_are_unchanged(zkfence_moto, mode):
+    with closing(Bucket(zkfence_moto, retries={"mode": mode, "total_max_attempts": 2})) as bucket:
+        with stalled(bucket), pytest.raises(TimeLimit):
+            bucket.store.mark("r")
+        with stalled(bucket, attempts=1 + (mode == "standard")), pytest.raises(HTTPClientError):
+            bucket.listed()
 
 
 def test_time_limit_during_the_commit_keeps_the_body_that_the_pointer_may_name(bucket):
