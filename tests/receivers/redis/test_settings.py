@@ -95,7 +95,7 @@ def test_all_unsafe_settings_are_reported_together(client: redis.Redis) -> None:
         RedisReceiver(client).claim("r", STAMP)
 
 
-def test_stock_server_gets_short_advice_only_while_it_has_no_keys() -> None:
+def test_stock_server_gets_short_advice_only_until_it_is_used() -> None:
     stock = {"appendonly": "no", "appendfsync": "everysec", "aof-load-truncated": "yes"}
     with LocalRedis(config=stock) as server, server.client() as client, server.client(db=5) as other:
         with pytest.raises(UnsafeStore, match=r"appendonly is 'no'.*appendfsync is 'everysec'") as caught:
@@ -104,9 +104,17 @@ def test_stock_server_gets_short_advice_only_while_it_has_no_keys() -> None:
             "restart it with --appendonly yes --appendfsync always --aof-load-truncated no"
         )
         assert len(str(caught.value)) < 350
-        other.set("other", "data")
-        with pytest.raises(UnsafeStore, match="erases all existing keys"):
+        for use in (lambda: other.rpush("queue", "job"), lambda: other.lpop("queue"), other.save):
+            use()
+            with pytest.raises(UnsafeStore, match="erases all existing keys"):
+                RedisReceiver(client).claim("r", STAMP)
+
+
+def test_empty_server_that_may_have_ignored_its_snapshot_is_not_told_to_restart() -> None:
+    with LocalRedis(config={"appendfsync": "everysec"}) as server, server.client() as client:
+        with pytest.raises(UnsafeStore, match="CONFIG SET appendfsync always") as caught:
             RedisReceiver(client).claim("r", STAMP)
+        assert "restart" not in str(caught.value)
 
 
 def test_server_without_config_needs_an_assertion_and_must_not_evict_marks() -> None:
