@@ -532,6 +532,19 @@ def test_lingering_background_process_is_terminated_and_reported(start, prefix):
 
 
 @pytest.mark.slow
+def test_abandoned_sleep_does_not_keep_a_logging_pipe_open(start):
+    run = start(command=("bash", "-c", "exec > >(sort); sleep 1000 & echo finished"))
+    assert run.wait() == (0, "finished\n", "")
+
+
+@pytest.mark.slow
+def test_script_with_the_name_of_a_helper_is_unfinished_work(start, tmp_path):
+    (tmp_path / "sleep").write_text("#!/bin/sh\nsleep 1000\necho done\n")
+    (tmp_path / "sleep").chmod(0o755)
+    assert start(command=("sh", "-c", f"{tmp_path}/sleep &")).wait()[:2] == (125, "")
+
+
+@pytest.mark.slow
 def test_idle_helpers_are_terminated_silently_and_keep_the_status(start, tmp_path):
     cache = f"printf 'url=https://a:b@example.invalid\\n' | git credential-cache --socket {tmp_path}/s/s store"
     run = start(command=("sh", "-ec", f"sleep 1000 & {cache}"))
