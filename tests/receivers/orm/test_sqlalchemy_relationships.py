@@ -33,7 +33,7 @@ class Note(Base):
 class Diary(Base):
     __tablename__ = "diaries"
     id, closed = Column(Integer, primary_key=True), Column(Integer, default=0)
-    rank = query_expression(closed * 10)
+    rank, bare_rank = query_expression(closed * 10), query_expression()
     notes = relationship(
         Note,
         primaryjoin=id == foreign(Note.diary_id),
@@ -116,15 +116,16 @@ def test_single_object_is_withheld_after_and_but_refreshed_after_a_join(db, orm)
 
 
 @only(SyncSession, on=Postgres)
-@pytest.mark.parametrize(("populate_existing", "expected"), [(False, 7), (True, 0)])
+@pytest.mark.parametrize(("populate_existing", "expected"), [(False, (7, 7)), (True, (0, None))])
 def test_expression_returns_after_the_block_unless_a_query_has_reset_it(orm, populate_existing, expected):
     create(orm, Diary(id=1))
-    diary = orm.session.get(Diary, 1, options=[with_expression(Diary.rank, Diary.id + 6)])
+    options = [with_expression(each, Diary.id + 6) for each in (Diary.rank, Diary.bare_rank)]
+    diary = orm.session.get(Diary, 1, options=options)
     with orm.job({"r": Grant(7)}):
         with withheld():
             assert diary.rank
         orm.session.scalars(select(Diary).execution_options(populate_existing=populate_existing)).all()
-    assert diary.rank == expected
+    assert (diary.rank, diary.bare_rank) == expected
 
 
 @only(SyncSession, on=Postgres)
