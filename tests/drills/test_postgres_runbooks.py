@@ -234,7 +234,7 @@ def test_jobs_follow_data_only_move(old, address, machine, stale, cleanup, tmp_p
         server.admit(*inline_code(*preparation, "hostssl [^`]+"))
         server.run(reload)
     run = remote_shell("postgres", old=old, new=new)
-    check_both, copy = code_blocks("move-sql.md", "Moving PostgreSQL data")
+    check_both, copy, refresh = code_blocks("move-sql.md", "Moving PostgreSQL data")
 
     with JobQueue(machine, workers=2) as jobs:
         jobs.submit(10)
@@ -244,6 +244,7 @@ def test_jobs_follow_data_only_move(old, address, machine, stale, cleanup, tmp_p
         run(FREEZE)
         jobs.submit(10)
         run(copy)
+        run(refresh)
         address.target = f"{new.host}:{new.port}"
         assert_rejected(machine, stale)
         jobs.drain()
