@@ -96,7 +96,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--servers", type=count, default=3, help="size of the ensemble")
     parser.add_argument("--slice", type=seconds, default=0.025, help="seconds of a side's turn, for each process")
     parser.add_argument("--margin", type=float, default=0.015, help="a row ends at this margin, for each process")
-    parser.add_argument("--seconds", type=seconds, default=8.0, help="a row ends after this time at the latest")
+    parser.add_argument("--seconds", type=seconds, default=6.0, help="a row ends after this time at the latest")
     parser.add_argument("--warm-up", type=seconds, default=15.0, help="seconds of jobs before the first row")
     options = parser.parse_args(arguments)
     if unknown := set(options.only) - set(STORES):
