@@ -104,6 +104,18 @@ def test_small_change_by_another_holder_is_not_taken_for_rounding(db, orm, colum
 
 
 @only(SyncSession, on=Postgres)
+def test_repeated_query_applies_a_filter_whose_column_is_not_loaded(db, orm):
+    create(orm, Diary(notes=[Note(id=key, hidden=0) for key in (1, 2)]))
+    columns = Note.written, Note.price, Note.score
+    query = select(Diary).options(selectinload(Diary.notes.and_(Note.hidden == 0)).load_only(*columns))
+    diary = orm.session.scalars(query).one()
+    db.take_over("UPDATE notes SET hidden = 1 WHERE id = 2")
+    with orm.job({"r": Grant(9)}):
+        assert orm.session.scalars(query).one() is diary
+        assert [each.id for each in diary.notes] == [1]
+
+
+@only(SyncSession, on=Postgres)
 def test_single_object_is_withheld_after_and_but_refreshed_after_a_join(db, orm):
     create(orm, Diary(notes=[Note(id=1), Note(id=2)]))
     filtered = orm.session.get(Note, 1, options=[joinedload(Note.diary.and_(Diary.closed == 0))])
