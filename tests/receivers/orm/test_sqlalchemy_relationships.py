@@ -164,3 +164,13 @@ def test_criteria_that_a_refresh_would_not_repeat_withhold_the_list_once_it_is_o
     db.take_over("UPDATE notes SET hidden = 1")
     with orm.job({"r": Grant(9)}), withheld():
         assert diary.notes == []
+
+
+@only(SyncSession, on=Postgres)
+def test_block_is_refused_if_another_query_loads_a_withheld_list_without_its_filter(db, orm):
+    create(orm, Diary(id=1, notes=[Note(hidden=1)]))
+    diary = orm.session.get(Diary, 1, options=[selectinload(Diary.notes.and_(Note.hidden == 0))])
+    query = select(Diary).options(selectinload(Diary.notes))
+    with withheld(), orm.job({"r": Grant(7)}):
+        diary.closed = len(orm.session.scalars(query).one().notes)
+    assert db.sql("SELECT closed FROM diaries") == [(0,)]
