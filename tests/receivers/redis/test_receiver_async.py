@@ -198,7 +198,7 @@ def test_unsafe_and_unverifiable_servers_are_rejected() -> None:
 
     async def hidden(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client)
-        with pytest.raises(UnsafeStore, match="cannot read appendfsync"):
+        with pytest.raises(UnsafeStore, match="does not report appendfsync"):
             await store.claim("r", stamp(7))
         assert (store.durability, await store.mark("r")) == ("unverified", None)
 
