@@ -12,7 +12,7 @@ from pathlib import Path
 import zkfence
 from tests.tools.unfenced import Unfenced
 from zkfence.verify import Recorder
-from zkfence_receivers import FileReceiver, HttpReceiver, PostgresReceiver, Receiver, RedisReceiver
+from zkfence_receivers import FileReceiver, HttpReceiver, PostgresReceiver, Receiver, RedisReceiver, UnsafeStore
 
 CONTROL = "control"
 _CONNECT_TIMEOUT = 120.0  # longer than every outage
@@ -82,7 +82,10 @@ class GuardedStore:
 
 def _open(address: str, stack: ExitStack) -> Receiver:
     if address.startswith("/"):
-        return FileReceiver(address)
+        try:
+            return FileReceiver(address)
+        except UnsafeStore:  # the small disk is a tmpfs; old checkouts accept that, and lack this option
+            return FileReceiver(address, durability="asserted")
     if address.startswith("http:"):
         return HttpReceiver(address, timeout=5.0)
     if address.startswith("mysql:"):

@@ -54,6 +54,7 @@ def running(execute, fault, repair):
 @pytest.fixture
 def in_memory(tmp_path, monkeypatch):
     """Simulate a mount table, and return a fault that moves its file system into memory."""
+    monkeypatch.setenv("TMP", str(tmp_path))  # writers accept a tmpfs only in a temporary directory
     table, entry = tmp_path / "mountinfo", "1 0 8:1 / / rw - {} source rw\n"
     table.write_text(entry.format("ext4"))
     monkeypatch.setattr("zkfence_receivers._mounts.MOUNTS", table)

@@ -20,7 +20,8 @@ RETENTION = 3600
 
 
 @pytest.fixture
-def disk(tmp_path):
+def disk(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMP", str(tmp_path))  # writers accept a tmpfs only in a temporary directory
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "none", tmp_path], capture_output=True).returncode:
         pytest.skip("mounting a file system needs root")
     yield tmp_path
