@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from zkfence_receivers import OutboxEntry, StaleToken, _outbox
+from zkfence_receivers import OutboxEntry, StaleToken, _outbox_relay
 
 from ..postgres.tools.bench import Grant
 from .test_outbox import FakeServer, FakeTerm, OutboxEnv, env
@@ -33,7 +33,7 @@ class Clock:
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(_outbox, "time", clock, raising=False)
+    monkeypatch.setattr(_outbox_relay, "time", clock)
     return clock
 
 
