@@ -290,6 +290,24 @@ def test_job_control_works_and_suspended_command_keeps_lock(
     assert lock.holder() is None
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_terminal_modes_are_restored_only_after_a_killed_command(
+    is_lost, zkfence_ensemble, zkfence_zk, zkfence_namespace
+):
+    options = f"--zk {zkfence_ensemble.hosts} --namespace {zkfence_namespace}"
+    with shell_on_a_terminal() as (type_in, read_until):
+        command = "stty -echo; echo mode $((1 + 1)); read line"
+        report = "echo status $?; stty -a | grep -ow -e -echo -e echo"
+        type_in(f"{ZKFENCE} run a {options} -- sh -c '{command}'; {report}\n")
+        read_until("mode 2")
+        if is_lost:
+            zkfence_zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
+        else:
+            type_in("\n")
+        read_until("status 123\r\necho" if is_lost else "status 0\r\n-echo")
+
+
 @contextlib.contextmanager
 def shell_on_a_terminal() -> Iterator[tuple[Callable[[str], object], Callable[[str], None]]]:
     """Start an interactive bash on a pty. Yield functions to type text and to wait for output."""
@@ -549,6 +567,22 @@ def test_idle_helpers_are_terminated_silently_and_keep_the_status(start, tmp_pat
     cache = f"printf 'url=https://a:b@example.invalid\\n' | git credential-cache --socket {tmp_path}/s/s store"
     run = start(command=("sh", "-ec", f"sleep 1000 & {cache}"))
     assert (run.wait(), run.processes()) == ((0, "", ""), [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("status", [0, 123, 143])
+def test_gpg_agent_outlives_the_job_that_started_it(status, start, tmp_path, zkfence_zk, zkfence_namespace):
+    (tmp_path / "gpg-agent").symlink_to(sys.executable)
+    agent = f"{tmp_path}/gpg-agent -c 'import os, time; print(os.getpid()); os.close(1); os.close(2); time.sleep(300)'"
+    run = start(command=("sh", "-c", f"PYTHONUNBUFFERED=1 setsid --fork {agent}; {'sleep 1000' if status else ''}"))
+    pid = int(run.line())
+    if status == 123:
+        zkfence_zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
+    elif status:
+        run.process.terminate()
+    assert run.wait()[0] == status
+    assert not has_exited(pid)
+    os.kill(pid, signal.SIGKILL)
 
 
 @pytest.mark.slow
