@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -281,6 +282,15 @@ def test_unsafe_setting_is_detected_without_config_permission(server: LocalRedis
         client.config_set("appendonly", "no")
         with pytest.raises(UnsafeStore, match="appendonly"):
             RedisReceiver(worker).claim("r", STAMP)
+
+
+@pytest.mark.parametrize(
+    ("policy", "evicts"),
+    [("optimistic-volatile", True), ("eviction", True), ("noeviction", False), ("volatile-ttl", False), ("", False)],
+)
+def test_eviction_policy_of_a_compatible_server_must_be_known_to_be_safe(policy, evicts) -> None:
+    with pytest.raises(UnsafeStore, match=policy) if evicts else nullcontext():
+        _durability.check_eviction("r", {"maxmemory_policy": policy} if policy else {})
 
 
 def test_managed_service_without_config_needs_asserted_durability() -> None:
