@@ -2,16 +2,19 @@
 
 import contextlib
 import json
+import sqlite3
 
 import pytest
+from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from zkfence_receivers import PostgresReceiver, StoreFailed, open_receiver
+from zkfence_receivers import Outbox, PostgresReceiver, SqliteReceiver, StoreFailed, open_receiver
 from zkfence_receivers.conformance import Grant
 
 from ..receivers.mysql.tools import bench as mysql_bench
 from ..receivers.mysql.tools.guard import account
 from ..receivers.postgres.tools import bench as postgres_bench
+from ..tools.tiers import slow
 from .tools.receiver_command import run
 
 
@@ -55,11 +58,12 @@ def follow_advice_for_missing_tables(url):
     with open_receiver(url) as store:
         with pytest.raises(StoreFailed, match="zkfence receiver migrate STORE"):
             store.claim("report", Grant(1))
-        assert run("migrate", url).status == 0
+        created = run("migrate", url).stdout
+        assert [text in created for text in ("Created a new, empty", "Workers need", "backup job needs")] == 3 * [True]
         store.claim("report", Grant(1)).write(b"kept")
         repeated = run("migrate", url)
         assert (repeated.status, store.claim("report", Grant(2)).read()) == (0, b"kept")
-    assert not outdated(url)
+    assert (not outdated(url), "already current" in repeated.stdout) == (True, True)
     return repeated.stdout
 
 
@@ -74,7 +78,8 @@ def test_mysql_gets_routines_only_on_request(mysql):
     assert "--routines" in follow_advice_for_missing_tables(mysql.url())
     protect = "protect", mysql.url(), "numbers", "--resource", "numbers"
     assert "migrate STORE --routines" in run(*protect).stderr
-    assert run("migrate", mysql.url(), "--routines").status == 0
+    assert run("migrate", mysql.url(), "--routines").stdout.startswith("Upgraded")
+    assert "already current" in run("migrate", mysql.url(), "--routines").stdout
     assert run(*protect).status == 0
 
 
@@ -84,7 +89,8 @@ def test_mysql_gets_routines_only_on_request(mysql):
         ("redis://127.0.0.1:1", "redis deploy"),
         ("http://127.0.0.1:1", "that database's URL"),
         ("s3://bucket/prefix?endpoint_url=http://127.0.0.1:1", "nothing to migrate"),
-        ("shop.db", "SQLite database themselves"),
+        ("shop.db --grant worker", "only for PostgreSQL"),
+        ("mysql://127.0.0.1:1/shop --grant worker", "only for PostgreSQL"),
         (".", "nothing to migrate"),
         ("postgresql://127.0.0.1:1/shop --routines", "only for MariaDB and MySQL"),
     ],
@@ -126,6 +132,7 @@ def test_only_older_postgres_functions_are_outdated(postgres, old, new, is_outda
     assert old in migration
     postgres.connection.execute(migration.replace(old, new))
     assert bool(outdated(postgres.url)) == is_outdated
+    assert run("migrate", postgres.url).stdout.startswith("Upgraded")
 
 
 @pytest.mark.slow
@@ -152,6 +159,9 @@ def test_dropped_marks_are_not_recreated(postgres, mysql):
 def test_mysql_worker_is_told_the_missing_privilege(mysql):
     with account(mysql, f"SELECT, INSERT, UPDATE ON {mysql.database}.*") as login:
         assert "needs CREATE on the database" in failure(mysql_url(mysql, login))
+        assert "CREATE ROUTINE" in failure(mysql_url(mysql, login), "--routines")
+    with account(mysql, f"CREATE, SELECT, INSERT, UPDATE ON {mysql.database}.*") as login:
+        assert "CREATE ROUTINE" in failure(mysql_url(mysql, login), "--routines")
 
 
 @pytest.mark.slow
@@ -173,3 +183,94 @@ def test_missing_database_is_named(postgres, mysql):
     ):
         message = failure(url)
         assert ("misspelt" in message, "receiver migrate" in message) == (True, False), message
+
+
+def test_sqlite_needs_no_migration(tmp_path):
+    file = tmp_path / "shop.db"
+    assert (run("migrate", str(file)).status, file.exists()) == (0, False)
+    SqliteReceiver(file).close()
+    assert "needs no migration" in run("migrate", str(file)).stdout
+
+
+def test_granted_role_can_work_whatever_its_name(postgres):
+    role = f'{postgres.schema}"; %s {{0}} --ü'
+    postgres.sql("DROP SCHEMA {} CASCADE")
+    for unknown in role, "public", "":
+        assert "does not exist" in failure(postgres.url, "--grant", unknown)
+    create = sql.SQL("CREATE ROLE {} LOGIN PASSWORD {}").format(sql.Identifier(role), postgres.server.password)
+    postgres.connection.execute(create)
+    created = run("migrate", postgres.url, "--grant", role).stdout
+    assert (created.startswith("Created"), "Workers need" in created) == (True, False)
+    with PostgresReceiver(make_conninfo(postgres.server.dsn, user=role), schema=postgres.schema) as store:
+        assert store.check() == "verified"
+        (handle := store.claim("report", Grant(1))).write(b"1")
+        handle.write(b"2")
+        with handle.transaction() as connection:
+            Outbox(store).add(connection, "report", b"mail")
+        Outbox(store).relay([], print)  # checks the relay's privileges
+        assert handle.delete()
+
+
+@pytest.mark.slow
+def test_grant_fails_if_the_administrator_cannot_give_access_to_the_schema(postgres):
+    admin, worker = f"{postgres.schema}_admin", f"{postgres.schema}_worker"
+    postgres.sql(f"CREATE ROLE {admin} LOGIN PASSWORD '{postgres.server.password}'; CREATE ROLE {worker}")
+    postgres.sql(f"DROP SCHEMA {{}} CASCADE; CREATE SCHEMA {{}}; GRANT USAGE, CREATE ON SCHEMA {{}} TO {admin}")
+    assert "must still grant USAGE" in failure(postgres_url(postgres, admin), "--grant", worker)
+
+
+@pytest.mark.parametrize("name", ["marks", *slow("data", "floors", "outbox", "resets", "unfenced_writes")])
+@pytest.mark.parametrize("definition", ["TABLE {} (id integer, resource text)", *slow("VIEW {} AS SELECT 1 AS id")])
+def test_own_postgres_table_with_our_name_is_refused(postgres, name, definition):
+    table = f"{postgres.schema}.{name}"
+    postgres.sql(f"DROP SCHEMA {{}} CASCADE; CREATE SCHEMA {{}}; CREATE {definition.format(table)}")
+    message = failure(postgres.url)
+    assert (f"{table} has the name" in message, "backup" in message) == (True, False)
+    assert "Restore a backup" not in run("check", postgres.url).stdout
+    postgres.sql(f"DROP {definition.split()[0]} {table}; DROP SCHEMA {{}}")  # fails unless the schema is empty
+
+
+@pytest.mark.parametrize("name", ["outbox", *slow("resources", "resets", "floors", "unfenced_writes")])
+def test_own_mysql_table_with_our_name_is_refused(mysql, name):
+    mysql.sql("DROP TABLE zkfence_resources, zkfence_resets, zkfence_outbox")
+    mysql.sql(f"CREATE TABLE zkfence_{name} (id integer, resource text)")
+    assert f"needs the name zkfence_{name}" in failure(mysql.url())
+    mysql.sql(f"RENAME TABLE zkfence_{name} TO own")
+    assert run("migrate", mysql.url()).stdout.startswith("Created")
+
+
+@pytest.mark.parametrize("name", ["format", "marks", "DATA", "resets", "floors", "outbox"])
+def test_own_sqlite_table_with_our_name_is_refused(tmp_path, name):
+    file = tmp_path / "shop.db"
+    with contextlib.closing(sqlite3.connect(file)) as database:
+        database.execute(f"CREATE TABLE zkfence_{name} (id integer, resource text)")
+        assert f"needs the name zkfence_{name.lower()}" in failure(str(file))
+        with pytest.raises(StoreFailed, match="If it is yours, rename it"):
+            SqliteReceiver(file)
+        assert database.execute("SELECT count(*) FROM sqlite_master").fetchone() == (1,)
+
+
+@pytest.mark.slow
+def test_our_tables_may_have_additional_columns(postgres, mysql):
+    postgres.sql("ALTER TABLE {}.outbox ADD note text")
+    mysql.sql("ALTER TABLE zkfence_outbox ADD note text")
+    for url in postgres.url, mysql.url():
+        assert "already current" in run("migrate", url).stdout
+
+
+@pytest.mark.slow
+def test_wrong_password_is_reported_as_a_failed_login(postgres, mysql):
+    for url in (
+        make_conninfo(postgres.server.dsn, password="wrong"),
+        mysql_url(mysql, {"user": "root", "password": "wrong"}),
+    ):
+        assert failure(url).startswith("StoreFailed: could not connect or log in")
+
+
+@pytest.mark.slow
+def test_migration_behind_an_open_one_says_so_and_times_out(postgres):
+    with postgres.server.connect() as other:
+        other.execute(PostgresReceiver.migration(schema=postgres.schema))
+        message = failure(f"{postgres.url}&lock_timeout=5&idle_timeout=1")
+    assert ("Still waiting" in message, "when the other migration" in message) == (True, True)
+    assert "already current" in run("migrate", postgres.url).stdout

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ._outbox_table import TABLE as _OUTBOX
-
 TABLE: Final = "zkfence_resources"
 
-MIGRATION: Final = f"""\
+MIGRATION: Final = """\
 -- zkfence: marks, data and the reset log. This migration is idempotent. Never delete a mark by hand: stale holders
 -- would return. Names are UTF-8 in binary columns, because a collation treats 'a', 'A' and 'a ' as equal.
 CREATE TABLE IF NOT EXISTS zkfence_resources (
@@ -22,7 +20,23 @@ CREATE TABLE IF NOT EXISTS zkfence_resets (
     resource varbinary(255) NOT NULL,
     record   blob NOT NULL
 ) ENGINE = InnoDB;
-{_OUTBOX}"""
+-- Outbox entries. Times are UTC, and sent is the delivery time. After a failure, due is the time of the next attempt,
+-- or the year 9999 for a dead letter, and later entries of the resource wait.
+CREATE TABLE IF NOT EXISTS zkfence_outbox (
+    id       bigint unsigned NOT NULL AUTO_INCREMENT PRIMARY KEY,
+    `key`    char(36) CHARACTER SET ascii NOT NULL UNIQUE,
+    resource varbinary(255) NOT NULL,
+    body     longblob NOT NULL,
+    added    datetime(6) NOT NULL,
+    tries    integer NOT NULL DEFAULT 0,
+    error    text,
+    due      datetime(6),
+    sent     datetime(6),
+    answer   longblob,
+    KEY waiting (sent),
+    KEY failed (due, resource)
+) ENGINE = InnoDB;
+"""
 MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 
 # Locks the row, whether it existed or not. A search for a missing row would lock the gap around it.

@@ -15,6 +15,7 @@ from typing import Final
 import pymysql
 from pymysql.constants import ER
 
+from .._sql._health import columns_by_table, foreign_table
 from ..words import StoreFailed
 from . import _floors, _routines, _tables
 from ._connections import MySQLSession
@@ -35,6 +36,7 @@ _GRANTS: Final = """
 SELECT user, host, proc_priv FROM mysql.procs_priv WHERE db = DATABASE() AND routine_name = %s
     AND routine_type = 'PROCEDURE' AND proc_priv <> '' AND @@automatic_sp_privileges"""
 _MUTEX: Final = "SHA2(CONCAT('zkfence upgrade ', DATABASE()), 256)"
+_LOCK: Final = f"SELECT GET_LOCK({_MUTEX}, @@lock_wait_timeout) IS TRUE"
 # Maps a table or routine (the *witness*) to a required table, which the migration creates before the witness. So not
 # even an interrupted migration can leave the witness without its required table. If that table is missing, either it
 # was dropped, or the load of a dump stopped early: a dump creates the tables in name order, each followed by its rows
@@ -46,6 +48,7 @@ _REQUIRES: Final = {
     # created zkfence_bypass_words but not zkfence_retirements.
     "zkfence_bypass_words": "zkfence_retirements",
 }
+_TABLES: Final = "SHOW TABLES LIKE 'zkfence%%%%'"
 _UNSUITABLE: Final = """
 SELECT table_name, IF(engine = 'InnoDB', 'DROP SYSTEM VERSIONING', 'ENGINE = InnoDB') FROM information_schema.tables
 WHERE table_name REGEXP '^zkfence_(resources|floors|retirements|outbox|bypasses|bypass_words)$' AND table_schema =
@@ -97,6 +100,18 @@ def check_tables(session: MySQLSession) -> None:
         )
 
 
+def check_names(session: MySQLSession) -> None:
+    for table, columns in columns_by_table(_tables.MIGRATION, *STATEMENTS).items():
+        if _probe(session, table, ", ".join(columns)) == ER.BAD_FIELD_ERROR:
+            raise foreign_table(table)
+
+
+def objects(session: MySQLSession) -> set[object]:
+    """Return the objects that a migration can create or change, or nothing if the store does not exist."""
+    tables = session.run(_TABLES).fetchall()
+    return {*tables, *_installed(session).items()} if session.run(_HAS_TABLE).fetchall() else set()
+
+
 def check_storage(session: MySQLSession) -> None:
     for table, repair in (map(text_of, row) for row in session.run(_UNSUITABLE).fetchall()):
         raise StoreFailed("", f"{table} must be a plain InnoDB table. Run ALTER TABLE {table} {repair}")
@@ -141,7 +156,7 @@ def install(session: MySQLSession) -> None:
     # On MySQL, run one upgrade at a time. While `_replace` recreates a routine, the routine's grants exist only on a
     # spare copy, and would be lost if a concurrent upgrade dropped that copy. After an error, the pool closes the
     # session, which releases this lock.
-    if not is_mariadb and not int(session.run(f"SELECT GET_LOCK({_MUTEX}, 60) IS TRUE").fetchall()[0][0]):
+    if not is_mariadb and not int(session.run(_LOCK).fetchall()[0][0]):
         raise pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "another migration is running")
     old, installed = outdated(session), _installed(session)
     for statement in map(escaped, STATEMENTS):
@@ -204,14 +219,14 @@ def _version(definition: str) -> int:
     return int(found[1]) if (found := re.search(r"zkfence_v(\d+)", definition)) else 1
 
 
-def _probe(session: MySQLSession, table: str) -> int:
+def _probe(session: MySQLSession, table: str, columns: str = "1") -> int:
     """Return the error number of reading ``table``, or 0.
 
     This reads the table instead of querying ``information_schema``. That catalog omits tables that the user may not
     access, so they would look missing.
     """
     try:
-        session.run(f"SELECT 1 FROM {{0}}.{table} LIMIT 0")  # noqa: S608
+        session.run(f"SELECT {columns} FROM {{0}}.{table} LIMIT 0")  # noqa: S608
     except pymysql.Error as error:
         return code_of(error)
     return 0

@@ -37,6 +37,8 @@ _PUBLIC_ROUTINES: Final = """
 _FUNCTIONS: Final = """
     SELECT convert_to(proname, 'UTF8'), convert_to(prosrc, 'UTF8')
     FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace WHERE nspname = {name}"""
+_RELATIONS: Final = """SELECT oidsend(c.oid), oidsend(t.oid) FROM pg_class AS c JOIN pg_namespace AS n
+    ON n.oid = relnamespace LEFT JOIN pg_trigger AS t ON tgrelid = c.oid WHERE nspname = {name}"""
 _DEFINITION: Final = re.compile(r'REPLACE FUNCTION (?:"[^"]*")+\."?(\w+).*?\$\$(.*?)\$\$', re.DOTALL)  # name and body
 
 
@@ -78,6 +80,12 @@ def describe(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:
 
 def has_no_marks(protocol: PostgresProtocol) -> Steps[bool]:
     return not (yield from protocol.query("", protocol.tables.statement(f"{_HAS_MARKS} LIMIT 1")))
+
+
+def installed(protocol: PostgresProtocol) -> Steps[set[object]]:
+    """Return the objects that a migration can create or change, or nothing if the store does not exist."""
+    rows = yield from protocol.query("", protocol.tables.statement(f"{_FUNCTIONS} UNION ALL {_RELATIONS}"))
+    return set(map(tuple, rows)) if (yield from protocol.query("", protocol.tables.statement(_HAS_TABLES))) else set()
 
 
 def _outdated_functions(protocol: PostgresProtocol) -> Steps[list[str]]:

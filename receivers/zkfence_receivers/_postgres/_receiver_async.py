@@ -76,9 +76,9 @@ class PostgresReceiver(Receiver):
         """See `zkfence_receivers.PostgresReceiver.migration`."""
         return Tables(schema).migration()
 
-    async def migrate(self) -> None:
+    async def migrate(self, *, grant: str | None = None) -> None:
         """See `zkfence_receivers.PostgresReceiver.migrate`."""
-        await self._run(self._protocol.migrate())
+        await self._run(self._protocol.migrate(grant))
 
     @staticmethod
     def protect_sql(table: str, *, resource: str, audit: bool = False, schema: str = "zkfence") -> str:

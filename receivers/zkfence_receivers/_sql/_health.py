@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 
 from .._health import LOCK, RESOURCE, UNCLAIMED_READ, StoreReport
 from .._receiver import Receiver
 from .._request import Request
-from ..words import Action, ReceiverError, StaleToken, Stamp, Token
+from ..words import Action, ReceiverError, StaleToken, Stamp, StoreFailed, Token
 from ._lost_responses import BlockRequest
 from ._protection import ProtectedTable
 
@@ -49,6 +50,16 @@ def add_protected_tables(report: StoreReport, tables: Iterable[ProtectedTable]) 
             report.problems.append(f"protected table {each.table}: {each.problem}")
         if each.warning:
             report.warnings.append(f"protected table {each.table}: {each.warning}")
+
+
+def columns_by_table(*scripts: str) -> dict[str, list[str]]:
+    """Return the columns that our SQL creates. A table of the same name that lacks one is the user's."""
+    tables = re.findall(r"(?s)CREATE TABLE IF NOT EXISTS (?:main\.)?(\w+) \((.*?)(?:;|ENGINE)", ";".join(scripts) + ";")
+    return {table: re.findall(r"(?:^|,)\s*([a-z_`]+) ", columns) for table, columns in tables}
+
+
+def foreign_table(table: str) -> StoreFailed:
+    return StoreFailed("", f"zkfence needs the name {table}, but it has other columns. If it is yours, rename it")
 
 
 def several_primaries(evidence: str) -> str:

@@ -10,7 +10,7 @@
 - ``_floors``: floors, and the retirement of marks.
 - ``_health``: the health check's facts and warnings.
 - ``_errors``: translates SQLite errors.
-- ``_outbox``: the outbox's table and SQL dialect.
+- ``_outbox``: the outbox's SQL dialect.
 """
 
 from __future__ import annotations

@@ -6,11 +6,11 @@ import sqlite3
 from typing import Final
 
 from ..words import Token
-from ._tables import objects
+from ._tables import FLOORS, objects
 
 _FLOOR: Final = "(SELECT max(token) FROM zkfence_floors WHERE instr(CAST(new.lock AS BLOB), CAST(prefix AS BLOB)) = 1)"
 _CREATE: Final = (
-    "CREATE TABLE IF NOT EXISTS main.zkfence_floors (prefix TEXT NOT NULL PRIMARY KEY, token INTEGER NOT NULL)",
+    FLOORS,
     f"""CREATE TRIGGER IF NOT EXISTS main.zkfence_check_floor AFTER INSERT ON zkfence_marks BEGIN
         SELECT RAISE(ABORT, 'zkfence: stale token, below the floor of retired marks') WHERE new.token < {_FLOOR};
         UPDATE zkfence_marks SET written = {_FLOOR} - 1 WHERE resource = new.resource AND written IS NULL;

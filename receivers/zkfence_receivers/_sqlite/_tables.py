@@ -13,6 +13,7 @@ from typing import Final
 
 from .._request import Request
 from .._reset import Reset
+from .._sql._health import columns_by_table, foreign_table
 from ..words import MAX_OP, InvalidToken, Mark, MarkCorrupt, Mode, Token, UnsafeStore, encode_component
 
 FORMAT: Final = 1
@@ -46,6 +47,27 @@ CREATE TABLE IF NOT EXISTS main.zkfence_resets (
 );
 INSERT OR IGNORE INTO main.zkfence_format (version) VALUES (1);
 """
+# In the outbox, times are UTC, and ``sent`` is the delivery time. After a failure, ``due`` is the time of the
+# next attempt, or 'infinity' (which sorts after all digits) for a dead letter.
+OUTBOX: Final = (
+    """
+    CREATE TABLE IF NOT EXISTS main.zkfence_outbox (
+        id INTEGER PRIMARY KEY,
+        key TEXT NOT NULL UNIQUE,
+        resource TEXT NOT NULL,
+        body BLOB NOT NULL,
+        added TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
+        tries INTEGER NOT NULL DEFAULT 0,
+        error TEXT,
+        due TEXT,
+        sent TEXT,
+        answer BLOB
+    )""",
+    "CREATE INDEX IF NOT EXISTS main.zkfence_outbox_waiting ON zkfence_outbox (id) WHERE sent IS NULL",
+    "CREATE INDEX IF NOT EXISTS main.zkfence_outbox_failed ON zkfence_outbox (resource) WHERE due IS NOT NULL",
+)
+FLOORS: Final = """
+CREATE TABLE IF NOT EXISTS main.zkfence_floors (prefix TEXT NOT NULL PRIMARY KEY, token INTEGER NOT NULL)"""
 # The *witness* lets `objects` detect that zkfence_marks or zkfence_data was dropped, even if it was then recreated. It
 # consists of a view and a no-op trigger on each of the two tables. SQLite drops a trigger together with its table,
 # whereas the view survives a migration tool that drops unknown tables. So if the view exists and either trigger is
@@ -175,7 +197,12 @@ def objects(connection: sqlite3.Connection) -> set[str]:
 
 def format_of(connection: sqlite3.Connection) -> int | None:
     """Return the schema version, or ``None`` if the tables do not exist. Raises ValueError if it is invalid."""
-    if "zkfence_format" not in objects(connection):
+    names = objects(connection)
+    for table, columns in () if WITNESS in names else columns_by_table(MIGRATION, FLOORS, *OUTBOX).items():
+        found = {name for (name,) in connection.execute("SELECT name FROM pragma_table_info(?, 'main')", [table])}
+        if found and not found.issuperset(columns):
+            raise foreign_table(table)
+    if "zkfence_format" not in names:
         return None
     version = connection.execute(_FORMAT).fetchone()[0]
     if type(version) is not int:
