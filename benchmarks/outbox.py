@@ -82,7 +82,7 @@ def _table(server: object, name: str) -> Iterator[_Table]:
             yield _Table(Outbox(mariadb), admin, f"{name}.zkfence_outbox", key="`key`", never="'9999-12-31'")
     else:
         with SqliteReceiver(f"{server}/{name}") as sqlite, closing(sqlite3.connect(f"{server}/{name}")) as file:
-            Outbox(sqlite).failed()  # creates the table
+            Outbox(sqlite).relay([], print)  # creates the table
             yield _Table(Outbox(sqlite), file, "zkfence_outbox")
 
 

@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 from zkfence_receivers._shared import _fork, _listeners
@@ -167,6 +168,13 @@ class _Metrics:
         meter.create_observable_gauge(
             "zkfence.session.count", [self._count_sessions], "{session}", "ZooKeeper clients used by locks"
         )
+        for name, unit, what in (
+            ("waiting", "{entry}", "Outbox entries that are not sent yet"),
+            ("wait.longest", "s", "Age of the oldest waiting outbox entry"),
+            ("dead_letters", "{entry}", "Outbox entries that are no longer retried"),
+        ):
+            meter.create_observable_gauge(f"zkfence.outbox.{name}", [partial(self._backlog, name)], unit, what)
+        _listeners.gauge_readers.add(self)
 
     def track(self, event: events.Event) -> None:
         """Update the gauges before the event is queued, because a full queue drops events. Must not block."""
@@ -215,6 +223,12 @@ class _Metrics:
         for state, number in (("connected", ready.count(True)), ("disconnected", ready.count(False))):
             yield metrics.Observation(number, {"zkfence.session.state": state})
 
+    def _backlog(self, name: str, _: metrics.CallbackOptions) -> Iterable[metrics.Observation]:
+        _fork.notice_fork()
+        for lock, expiry, gauges in _listeners.backlogs.copy().values():
+            if time.monotonic() < expiry and not self._stopped:
+                yield metrics.Observation(gauges[name], {"zkfence.lock": lock})
+
     def stop(self) -> None:
         """Reset the gauges before the final export.
 
@@ -222,6 +236,7 @@ class _Metrics:
         """
         self._stopped = True
         self._open.clear()
+        _listeners.gauge_readers.discard(self)
 
 
 class _Spans:

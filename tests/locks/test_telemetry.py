@@ -80,7 +80,7 @@ def test_metrics_and_spans_record_hold_loss_and_stale_write(zk: zkfence.Client, 
     eventually(lambda: "zkfence write" in collector.spans, "the span that follows the metric is exported")
     assert collector.spans == ["zkfence acquire", "zkfence acquire", "zkfence claim", "zkfence write"]
 
-    for metric in re.findall(r"\bzkfence_\w+_(?:seconds|count)\b", ALERTS.read_text(encoding="utf-8")):
+    for metric in re.findall(r"\bzkfence_(?!outbox)\w+_(?:seconds|count)\b", ALERTS.read_text(encoding="utf-8")):
         assert re.search(rf"^{metric}[{{ ]", collector.text, re.MULTILINE), metric
 
 

@@ -23,7 +23,7 @@ _GROUPS: Final = {
         "Runbooks",  # by store: ZooKeeper, SQL databases, Redis, files, object stores, and then those for any store
         """
         operations repair replace-namespace secure-namespace upgrade-zookeeper
-        backup-sql freeze-sql move-sql switchover-sql backup-sqlite
+        stuck-outbox backup-sql freeze-sql move-sql switchover-sql backup-sqlite
         backup-redis move-redis switchover-sentinel redis-enable-aof redis-after-a-crash redis-restarted-empty
         redis-aof-load-truncated redis-default-user
         backup-files move-files recover-attributes

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import inspect
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
@@ -15,7 +16,9 @@ from zkfence_receivers._health import StoreReport
 from zkfence_receivers._urls._check import check_url
 from zkfence_receivers._urls._open import open_url
 from zkfence_receivers._urls._parse import StoreUrl
-from zkfence_receivers.words import encode_component
+from zkfence_receivers.words import ZkfenceError, encode_component
+
+from ._output import fail
 
 Address = Annotated[
     str,
@@ -143,6 +146,30 @@ def make_read_only(url: StoreUrl) -> StoreUrl:
     if url.kind in ("file", "sqlite"):
         url.options["read_only"] = True
     return url
+
+
+def with_store(command: Callable[..., None]) -> Callable[..., None]:
+    """Replace the command's first parameter, a store, with the store's address."""
+    _, *others = inspect.signature(command, eval_str=True).parameters.values()
+    [first] = inspect.signature(store_at, eval_str=True).parameters.values()
+
+    def run(address: str, **given: Any) -> None:
+        command(store_at(address), **given)
+
+    parameters = [each.replace(kind=inspect.Parameter.KEYWORD_ONLY) for each in (first, *others)]
+    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # typer reads it
+    return run
+
+
+@contextmanager
+def exit_on_error() -> Iterator[None]:
+    """Convert store errors and missing dependencies into a message and exit status 1."""
+    try:
+        yield
+    except ZkfenceError as error:
+        fail(f"{type(error).__name__}: {error}")
+    except (AddressError, ImportError) as error:  # the ImportError names the extra to install
+        fail(str(error))
 
 
 @contextmanager

@@ -52,7 +52,7 @@ def queries(env: OutboxEnv, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool,
 
 
 def fill(env: OutboxEnv, prefix: str, count: int, due: str = "NULL") -> None:
-    env.outbox.failed()  # Creates the outbox table on SQLite.
+    env.outbox.relay([], print)  # Creates the outbox table on SQLite.
     key = "key" if "." in env.database.outbox else "`key`"
     rows = ", ".join(f"('{uuid.uuid4()}', '{prefix}-{number}', %s, {PAST}, {due})" for number in range(count))
     env.sql(f"INSERT INTO {{outbox}} ({key}, resource, body, added, due) VALUES {rows}", *count * [prefix.encode()])

@@ -73,7 +73,7 @@ def kill(child: int) -> None:
 
 
 with DATABASE.open() as first:
-    Outbox(first).failed()  # SQLite creates the outbox table on first use.
+    Outbox(first).relay([], print)  # SQLite creates the outbox table on first use.
 jobs = [work, work, relay, relay]
 children = [start(job) for job in jobs]
 for _ in range(int(KILLS)):
