@@ -13,7 +13,6 @@ from ..words import (
     Action,
     Claimant,
     Mark,
-    OutcomeUnknown,
     ReceiverError,
     Stamp,
     Stamps,
@@ -22,11 +21,9 @@ from ..words import (
     check_name,
     with_reply,
 )
-from ._errors import FAILURES, InDoubt, translate
 from ._folder_files import Changes, FolderFiles, component_of, decode_changes, encode_changes
-from ._lock import HeldLock, Locks
-from ._names import FileNames
-from ._recovery import current_state
+from ._lock import HeldLock
+from ._locked_request import perform_locked
 from ._root import Root, check_unencoded
 from ._state import ResourceState
 
@@ -130,9 +127,8 @@ class Batch:
 class FolderReceiver(Receiver):
     """Internal receiver that handles the folder requests of a `FileReceiver`."""
 
-    def __init__(self, root: Root, locks: Locks[ResourceState], store: Receiver) -> None:
+    def __init__(self, root: Root, store: Receiver) -> None:
         self._root = root
-        self._locks = locks
         self._store = store  # keep the FileReceiver alive, because its finalizer closes the root
 
     def folder(self, action: Action, resource: str, grant: Claimant | Stamp) -> Folder:
@@ -148,27 +144,20 @@ class FolderReceiver(Receiver):
         raise NotImplementedError("use FileReceiver.mark for both files and folders")
 
     def perform(self, request: Request) -> Reply:
-        resource, stamp = request.resource, request.stamp
-        try:
-            with self._locks.hold(FileNames.of(resource).lock, resource) as lock:
-                files = current_state(lock, FolderFiles, self._root, resource)
-                if files.mark is None:
-                    _check_existing_files(files, self._root, request)
-                decision = request.judge(files.mark, data_present=files.is_foreign)
-                mark = decision.mark
-                if decision.verdict is Verdict.DUPLICATE:
-                    assert mark is not None
-                    return Reply(existed=mark.reply == EXISTED, duplicate=True)
-                if request.action is Action.READ:
-                    return Reply(data=_read(files, request.payload.decode()))
-                assert mark is not None
-                try:
-                    return _change(lock, files, request, mark)
-                except InDoubt as error:
-                    claiming = request.action in CLAIMS
-                    raise OutcomeUnknown(resource, stamp, str(error), claiming=claiming) from error
-        except FAILURES as error:
-            raise translate(resource, error) from error
+        return perform_locked(self._root, FolderFiles, request, self._perform_on_folder)
+
+    def _perform_on_folder(self, lock: HeldLock[ResourceState], files: FolderFiles, request: Request) -> Reply:
+        if files.mark is None:
+            _check_existing_files(files, self._root, request)
+        decision = request.judge(files.mark, data_present=files.is_foreign)
+        mark = decision.mark
+        if decision.verdict is Verdict.DUPLICATE:
+            assert mark is not None
+            return Reply(existed=mark.reply == EXISTED, duplicate=True)
+        if request.action is Action.READ:
+            return Reply(data=_read(files, request.payload.decode()))
+        assert mark is not None
+        return _change(lock, files, request, mark)
 
 
 def _check_existing_files(files: FolderFiles, root: Root, request: Request) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields
 from enum import Enum
 from typing import ClassVar, Final, TypeVar, final
@@ -27,8 +29,8 @@ class ResourceState(ABC):
     Without the resource's lock, only ``mark`` may be used. After locking, call `recover` first if `needs_recovery` or
     the lock file's header requires it. The object is invalid after a recovery or a failed change.
 
-    Changes are durable when they return. `OSError` means that a change was not applied, although the mark may have the
-    new token (but not the new op). `InDoubt` means that the change may have been applied.
+    Changes are durable when they return. The system's `OSError` means that a change was not applied, although the mark
+    may have the new token (but not the new op). `InDoubt` means that the change may have been applied.
     """
 
     mark: Mark | None
@@ -45,6 +47,19 @@ class ResourceState(ABC):
     def is_current(self) -> bool:
         """Return whether the files are unchanged since this object last read or wrote them."""
         return self._root.meta.identity(self._names.mark) == self._mark_identity
+
+    @final
+    @contextmanager
+    def _undoing(self, undo: Callable[[], object]) -> Iterator[None]:
+        """Call ``undo`` if the block fails before it has replaced the sidecar, which is its commit."""
+        before = self._mark_identity
+        try:
+            yield
+        except OSError:
+            with suppress(OSError):
+                if self._root.meta.identity(self._names.mark) == before:  # a signal handler's error can come later
+                    undo()
+            raise
 
     @final
     def _read_sidecar(self, kind: type[R]) -> R | None:

@@ -29,6 +29,13 @@ class Staged(ABC):
     def discard(self) -> None:
         """Remove the data. Call this only if no request can still publish it."""
 
+    def may_be_published(self) -> bool:
+        """After a failed commit, return whether `discard` could remove data that the store has published.
+
+        The commit's exception proves nothing, because a signal handler can raise any class at any point.
+        """
+        return False
+
     def payload(self) -> bytes:
         """Return the payload of the write request that commits this data."""
         reference = Reference(self.digest.encode())

@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 from botocore.exceptions import HTTPClientError
+from urllib3.exceptions import ClosedPoolError
 
 from tests.tools.waiting import TIMEOUT, eventually
 from zkfence_receivers import S3Receiver, StoreFailed
@@ -29,7 +30,7 @@ def bucket(zkfence_moto):
 
 
 @contextmanager
-def stalled(bucket, *, after=0, attempts=1):
+def stalled(bucket, *, after=0, attempts=1, error=TimeLimit):
     """Answer ``after`` requests of this thread, and interrupt its next one. Other threads wait until the block ends."""
     main, resumed, sent = threading.current_thread(), threading.Event(), []
     pool = type(bucket.client._endpoint.http_session._manager.connection_from_url(bucket.client.meta.endpoint_url))
@@ -41,7 +42,7 @@ def stalled(bucket, *, after=0, attempts=1):
         else:
             sent.append(arguments[1:])
             if len(sent) > after:
-                raise TimeLimit
+                raise error
         return send(*arguments, **options)
 
     with mock.patch.object(pool, "urlopen", stall):
@@ -75,6 +76,12 @@ def test_time_limit_is_not_retried_but_the_programs_own_calls_are_unchanged(zkfe
             bucket.store.mark("r")
         with stalled(bucket, attempts=1 + (mode == "standard")), pytest.raises(HTTPClientError):
             bucket.listed()
+
+
+@pytest.mark.parametrize("error", [ClosedPoolError(None, "closed"), RuntimeError(), TimeoutError()], ids=repr)
+def test_error_that_a_network_library_could_raise_is_a_failed_call(bucket, error):
+    with stalled(bucket, error=error), pytest.raises(StoreFailed):
+        bucket.store.mark("r")
 
 
 def test_time_limit_during_the_commit_keeps_the_body_that_the_pointer_may_name(bucket):
@@ -111,6 +118,28 @@ def test_objects_that_were_stored_before_the_write_failed_are_removed(bucket, fa
     ):
         bucket.handle.write(b"new")
     eventually(lambda: bucket.listed() == before, "the body and its marker are deleted")
+
+
+@pytest.mark.parametrize("denied", ["pointer", "upload", None])
+def test_objects_are_removed_before_the_error_reaches_a_program_that_may_exit(bucket, denied):
+    def stream():
+        with bucket.handle.open("wb") as file:
+            file.write(b"new")
+            if not denied:
+                raise LookupError
+
+    before, deleters = bucket.listed(), set()
+    bucket.client.meta.events.register(
+        "after-call.s3.DeleteObject", lambda **_: deleters.add(threading.current_thread())
+    )
+    call = ("GetObject", "pointer.json") if denied == "pointer" else ("PutObject", "/body/")
+    with (
+        closing(Wire(bucket.client)) as wire,
+        wire.intercept(*call, lambda _: error_response(403, "AccessDenied")),
+        pytest.raises(StoreFailed if denied else LookupError),
+    ):
+        bucket.handle.write(b"new") if denied == "pointer" else stream()
+    assert (deleters, bucket.listed()) == ({threading.current_thread()}, before)
 
 
 def test_debug_logging_leaves_no_thread_that_cannot_be_joined(bucket, caplog):
