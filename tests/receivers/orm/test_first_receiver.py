@@ -62,3 +62,27 @@ def test_objects_that_are_used_between_the_hooks_installations_do_not_disable_bl
                 other.add(thing)
     """)
     assert db.things[1] == 100
+
+
+@only(SyncSession, on=Postgres)
+def test_list_from_before_the_first_receiver_is_accepted_until_a_member_changes(db, run):
+    db.sql("INSERT INTO things (id, value, parent_id) VALUES (2, 2, 1)")
+    run("""
+        from sqlalchemy import Column, Integer
+
+        Thing.parent_id = Column(Integer)
+        Thing.parts = orm.relationship(Thing, primaryjoin=Thing.id == orm.remote(orm.foreign(Thing.parent_id)))
+        thing = session.get(Thing, 1)
+        [part] = thing.parts
+        store = open_store()
+        with block(session):
+            thing.value = len(thing.parts) + len(part.parts)
+        with block(session):
+            thing.parts[0].value += 1
+        with block(session):
+            assert part.parts == []  # it was loaded later
+            with pytest.raises(TypeError, match="before any receiver was created"):
+                len(thing.parts)
+            assert session.get(Thing, 1, populate_existing=True).parts == [part]
+    """)
+    assert db.things == {1: 1, 2: 3}
