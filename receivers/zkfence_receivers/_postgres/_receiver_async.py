@@ -22,11 +22,13 @@ from .._sql._orm import AsyncSqlAlchemySession, Joined, async_orm_block, orm_wri
 from ..words import Action, Claimant, Mark, ReceiverError, Stamp, Stamps, Token, check_name
 from . import _health, _protected_tables
 from ._connections import limit_of
-from ._connections_async import BorrowedConnection, DatabaseArg, connections_of, drive, run_to_completion
+from ._connections_async import DatabaseArg, connections_of
 from ._drivers import is_lost, status_of
+from ._executor_async import BorrowedConnection, drive
 from ._orm_connection_async import JoinedConnection
 from ._protocol import PostgresProtocol
 from ._schema import Tables
+from ._send_async import run_to_completion
 from ._sessions import block_mode
 from ._settings import PostgresSettings
 from ._steps import AsyncConnection, Steps

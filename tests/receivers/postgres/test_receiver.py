@@ -25,7 +25,7 @@ from zkfence_receivers import (
     TransactionEnded,
     UnsafeStore,
 )
-from zkfence_receivers._postgres._connections import check_committed
+from zkfence_receivers._postgres._send import check_committed
 from zkfence_receivers._postgres._settings import PostgresSettings
 from zkfence_receivers._postgres._steps import Result, Send
 from zkfence_receivers.testing import LocalPgBouncer, LocalPostgres

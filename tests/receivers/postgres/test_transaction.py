@@ -37,7 +37,7 @@ from zkfence_receivers import (
     TransactionEnded,
     TurnHeld,
 )
-from zkfence_receivers._postgres._connections import BorrowedConnection
+from zkfence_receivers._postgres._executor import BorrowedConnection
 from zkfence_receivers.endpoints import caller
 from zkfence_receivers.testing._signals import freeze
 from zkfence_receivers.words import Mode
