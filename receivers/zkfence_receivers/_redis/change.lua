@@ -134,6 +134,11 @@ local function run(commands, uses, log, replies)
     replies[number] = reply -- the command took effect, even if the next line raises
     replies[number] = exact(commands[number], reply)
   end
+  for _, use in ipairs(uses) do
+    for _, key in ipairs(use.written) do
+      log.writes[key] = (log.writes[key] or 0) + 1
+    end
+  end
   local postponed = postponable(log, commands, uses)
   for number, use in ipairs(uses) do
     if not postponed[use.keys[1]] then
@@ -161,7 +166,8 @@ define('change', {}, function(keys, argv)
   if blocked then
     return {'not-done', tostring(blocked), reason}
   end
-  local log, replies = {limit = change.limit, size = 0, copied = {}, current = 0, placeholder = marks[1][2]}, {}
+  local log = {limit = change.limit, size = 0, copied = {}, writes = {}, current = 0, placeholder = marks[1][2]}
+  local replies = {}
   local finished, caught = pcall(run, change.commands, uses_of(change, keys), log, replies)
   if not finished then
     local err = message_of(caught)

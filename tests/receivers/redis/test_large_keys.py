@@ -176,6 +176,22 @@ def test_large_keys_are_not_copied_even_within_undo_limit(client: redis.Redis, h
     assert "cmdstat_dump" not in client.info("commandstats")
 
 
+@pytest.mark.parametrize(("denied", "copies"), [("-flushall", 1), ("-restore", 1), ("-dump", 0)])
+def test_key_that_many_commands_change_is_copied_once_if_that_is_permitted(backend, client, denied, copies):
+    client.eval(FILL, 0, 600, FUTURE)
+    client.execute_command("ACL", "SETUSER", "limited", "reset", "on", "nopass", "~*", "+@all", denied)
+    commands = [f"HINCRBY h {field} 1" for field in range(500, 700)]
+    with backend.server.client(username="limited", password="-") as limited:
+        handle = RedisReceiver(limited).claim("r", stamp(7))
+        before = client.eval(CONTENT, 0)
+        client.config_resetstat()
+        with pytest.raises(StoreFailed, match="INCR, ERR"):
+            run(handle, *commands, FAILS)
+        assert client.info("commandstats").get("cmdstat_dump", {"calls": 0})["calls"] == copies
+        assert client.eval(CONTENT, 0) == before
+        assert run(handle, *commands)[99:102] == [600, 601, 1]
+
+
 @pytest.mark.parametrize("kind", CHANGES)
 @pytest.mark.parametrize("rounds", [30, pytest.param(1500, marks=pytest.mark.long)])
 def test_random_pipelines_match_multi_exec_or_change_nothing(
