@@ -215,18 +215,21 @@ def test_interrupted_commit_leaves_the_old_or_the_new_version(backend, way, make
         with empty_store(backend) as store:
             resource, interruption, raised = way(backend, store), Interruption(backend, make_error(), point), None
             resource.create()
+            grant = next(resource.grants)
             try:
-                resource.change(next(resource.grants), b"new", interruption.begin)
+                resource.change(grant, b"new", interruption.begin)
             except (type(interruption.error), StoreFailed, OutcomeUnknown) as error:
                 raised = error.with_traceback(None)  # ends suspended generators, as leaving an except clause does
             finally:
                 sys.setprofile(None)
             print(f"point {point}: {interruption.where}")
             is_retryable = isinstance(raised, RetryableError) and raised is not interruption.error
-            if is_retryable or way in (Adoption, Sweep):
+            if way in (Adoption, Sweep):
                 assert resource.read() == b"old"
             else:
-                assert resource.read() in ((b"old", b"new") if raised else (b"new",))
+                is_applied = store.mark("r").written == grant.stamps("r").token  # a resend would trust this
+                assert resource.read() == (b"new" if is_applied else b"old")
+                assert not is_retryable if is_applied else raised
 
             resource.change(next(resource.grants), b"next", lambda: None)
             if way not in (Adoption, Batch):  # their plain files are not versions
