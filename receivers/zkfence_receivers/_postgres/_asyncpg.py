@@ -62,7 +62,7 @@ class Asyncpg:
 
         # If the wait for a synchronous standby is cancelled, the server only warns, and reports the COMMIT as
         # successful, although a failover could still lose the transaction. Collect that warning and raise
-        # `ConnectionLost` below, so that the outcome is looked up. `_connections.detect_disconnect` does the same for
+        # `ConnectionLost` below, so that the outcome is looked up. `_executor.detect_disconnect` does the same for
         # psycopg.
         def on_notice(connection: object, notice: Any) -> None:
             if notice.server_source_function == "SyncRepWaitForLSN":
