@@ -199,6 +199,7 @@ def test_granted_role_can_work_whatever_its_name(postgres):
         assert "does not exist" in failure(postgres.url, "--grant", unknown)
     create = sql.SQL("CREATE ROLE {} LOGIN PASSWORD {}").format(sql.Identifier(role), postgres.server.password)
     postgres.connection.execute(create)
+    assert run("migrate", postgres.url, "--grant", "unknown", "--grant", role).status == 2
     created = run("migrate", postgres.url, "--grant", role).stdout
     assert (created.startswith("Created"), "Workers need" in created) == (True, False)
     with PostgresReceiver(make_conninfo(postgres.server.dsn, user=role), schema=postgres.schema) as store:
