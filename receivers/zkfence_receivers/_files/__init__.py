@@ -1,7 +1,7 @@
 """The file receiver: marks and data in a local directory. A resource's *sidecar* is its file ``.zkfence/NAME.mark``.
 
 - ``_receiver`` defines `FileReceiver`, and ``_folder`` defines `Folder` and its batches.
-- ``_lock`` serializes the requests for a resource across processes.
+- ``_lock`` serializes the requests for a resource across processes. ``_locked_request`` runs one under that lock.
 - ``_recovery`` completes or rolls back changes that a crash interrupted.
 - ``_read_only`` serves read-only receivers, which cannot run recovery.
 - ``_xattr_files`` and ``_sidecar_files`` commit a file and its mark, with and without extended attributes.

@@ -11,7 +11,7 @@ from ._lock import HeldLock
 from ._names import FileNames
 from ._recovery import K, current_state
 from ._root import Root
-from ._state import ResourceState
+from ._state import DataStatus, ResourceFiles, ResourceState
 
 
 def perform_locked(
@@ -39,6 +39,8 @@ def _was_applied(root: Root, kind: type[ResourceState], request: Request, revisi
         found = kind(root, request.resource)
     except (OSError, MarkCorrupt):  # the store itself is failing, and its errors after a commit are `InDoubt`
         return False
-    # A write with a new token stores a claim first.
+    # An adoption, or a write with a new token, stores a claim before its data.
+    if isinstance(found, ResourceFiles) and found.data is DataStatus.FOREIGN:
+        return False
     is_written = found.mark is not None and found.mark.written == request.stamp.token
     return found.revision != revision and (is_written or request.action in CLAIMS)
