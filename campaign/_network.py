@@ -11,7 +11,7 @@ def can_lose_packets() -> bool:
     try:
         with drop_packets("tcp dport 1 numgen random mod 100 < 30"), cut_off(0, [1], 1):
             return True
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         return False
 
 

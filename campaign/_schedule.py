@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def schedule(kinds: Sequence[T], seed: str) -> Iterator[tuple[T, random.Random]]:
+def schedule[T](kinds: Sequence[T], seed: str) -> Iterator[tuple[T, random.Random]]:
     """Yield the kinds indefinitely, in shuffled rounds, so that even a short run covers all of them.
 
     Each item comes with a separate random generator, so drawing from it does not affect later items.

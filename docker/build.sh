@@ -28,6 +28,18 @@ build() {
     docker build --quiet --tag "zkfence/$image" "$@" "$context"
 }
 
+# Without a registry, a copy of .venv's interpreter stands in for the official image.
+make_python_image() {
+    base=python:$(cat .python-version)-slim-$suite
+    if ! docker image inspect "$base" >/dev/null 2>&1 && ! docker pull --quiet "$base" >&2 2>/dev/null; then
+        rm -rf build/python-image
+        scripts/copy-python.sh .venv/bin/python build/python-image/root
+        printf 'FROM debian:%s-slim\nCOPY root /\n' "$suite" >build/python-image/Dockerfile
+        docker build --quiet --tag "$base" build/python-image >&2
+        rm -rf build/python-image
+    fi
+}
+
 [ $# -gt 0 ] || set -- zookeeper redis postgres worker prometheus
 for wanted; do
     suite=trixie
@@ -41,9 +53,7 @@ for wanted; do
             rm -rf build/wheels
             .venv/bin/python -m pip --disable-pip-version-check download --quiet --no-index --find-links .venv/wheelhouse \
                 --no-build-isolation --dest build/wheels '.[redis,postgres,metrics]' hatchling hatch-fancy-pypi-readme >&2
-            # msgpack is compiled, so the image's Python needs another wheel than the one in .venv.
-            .venv/bin/python -m pip --disable-pip-version-check download --quiet --dest build/wheels \
-                --python-version 3.13 --only-binary :all: "$(grep -o '^msgpack==[^ ]*' constraints.txt)" >&2
+            make_python_image
             build worker . --file docker/worker/Dockerfile \
                 --build-arg PIP_NO_INDEX=1 --build-arg PIP_FIND_LINKS=/tmp/clone/build/wheels
             ;;

@@ -2,6 +2,8 @@
 # Runs the README's two commands on a clone of HEAD, as an ordinary user with sudo on a minimal Debian. Needs root.
 #
 #     fresh-debian.sh SUITE DIRECTORY     installs the system in DIRECTORY, which must not exist yet
+#
+# If PYTHON is set, the system gets a copy of that interpreter, and its set-up does not download one.
 set -eu
 
 system=$(realpath "${2:?usage: fresh-debian.sh SUITE DIRECTORY}")
@@ -13,6 +15,7 @@ fi
 mkdir "$system"
 command -v debootstrap >/dev/null || sh scripts/install-debian-packages.sh debootstrap
 debootstrap --variant=minbase --include=ca-certificates,git,make,sudo "$1" "$system"
+[ -z "${PYTHON:-}" ] || scripts/copy-python.sh "$PYTHON" "$system"
 git clone --quiet --no-hardlinks . "$system/srv/zkfence"
 
 # The new system shares this machine's network, so it needs the same host names and certificate authorities.

@@ -6,9 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 uv=build/uv/bin/uv
 
-# Old releases have no wheels for new interpreters.
-python=$("$uv" python find --system 3.11 2>/dev/null) || python=.venv/bin/python
-"$uv" venv --quiet --clear --python "$python" build/lowest
+"$uv" venv --quiet --clear --python .venv/bin/python build/lowest
 "$uv" pip compile pyproject.toml --python build/lowest --all-extras --resolution lowest-direct --no-deps \
     --no-header --no-annotate --output-file build/lowest/versions.txt
 # Old Starlette releases need httpx for their test client.

@@ -1,14 +1,12 @@
 #!/usr/bin/env bash
-# Runs the checks for a release on fresh clones of HEAD: release-check.sh [STEP...], by default all steps.
+# Runs the checks for a release on a fresh clone of HEAD: release-check.sh [STEP...], by default all steps.
 #
 # A failed step does not stop the others. Results and logs are kept per commit in build/release-check, so the final
 # table also shows the steps that earlier calls ran. Needs the network and micromamba, and root for Ceph, Debian and
 # the booted machines.
 set -u
 
-# ci includes the first tier on the newest Python. The version in a step's name can be replaced by another one.
-# The second tier compiles uWSGI, which needs libpython, and conda-forge's python package omits that from 3.15 on.
-steps=(demo ci docs python-3.12 python-3.13 python-3.14 second-tier-3.14 test-current test-newest test-lowest test-ceph test-booted debian-13 campaign long)
+steps=(demo ci docs test-current test-newest test-lowest test-ceph test-booted debian-13 campaign long)
 
 cd "$(dirname "$0")/.." || exit
 root=$PWD
@@ -19,27 +17,12 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 chmod 755 "$work" # some tests run Python as another user
 unset ARGS TESTS MAKEFLAGS # the variables of `make release-check` must not reach the steps' own make
 
-# clone NAME: change to the clone of this name. Steps that use the same Python share a clone, and so its set-up.
-clone() {
-    [ -d "$work/$1" ] || git clone --quiet --no-checkout "$root" "$work/$1"
-    cd "$work/$1"
-    git checkout --quiet "$commit"
-}
-
-# make_with_python VERSION ARGUMENT...
-make_with_python() {
-    local prefix=$work/python-$1
-    [ -d "$prefix" ] || micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "python=$1"
-    clone "clone-$1"
-    make "${@:2}" PYTHON="$prefix/bin/python"
-}
-
 run() {
-    clone default
+    [ -d "$work/clone" ] || git clone --quiet --no-checkout "$root" "$work/clone" # the steps share its set-up
+    cd "$work/clone"
+    git checkout --quiet "$commit"
     case $1 in
         ci) bash .ci/run ;;
-        python-*) make_with_python "${1##*-}" test ;;
-        second-tier-*) make_with_python "${1##*-}" test-all ARGS=--tier=second ;;
         debian-12) scripts/fresh-debian.sh bookworm "$work/$1" ;;
         debian-13) scripts/fresh-debian.sh trixie "$work/$1" ;;
         test-booted) make "$1" || { cp -r build/booted "$results"; false; } ;; # keep the machines' logs
@@ -49,7 +32,7 @@ run() {
 
 [ $# -gt 0 ] || set -- "${steps[@]}"
 for step; do
-    if [[ " ${steps[*]} debian-12 " != *" $step "* && ! $step =~ ^(python|second-tier)-3\.[0-9]+$ ]]; then
+    if [[ " ${steps[*]} debian-12 " != *" $step "* ]]; then
         echo "unknown step '$step'; choose from: ${steps[*]}" >&2
         exit 2
     fi

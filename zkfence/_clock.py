@@ -28,6 +28,6 @@ def started_at(thread: object) -> float:
     try:
         fields = Path(f"/proc/self/task/{task}/stat").read_bytes().rpartition(b")")[2].split()
         started = int(fields[_START_TIME]) / os.sysconf("SC_CLK_TCK")  # on CLOCK_BOOTTIME, rounded down
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return -math.inf
     return started if started <= now() else -math.inf

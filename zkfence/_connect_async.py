@@ -7,15 +7,13 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zkfence_receivers._shared._durations import Duration
 
 from . import _connect as blocking
 from ._awaitable import Pending
 from ._connect import Client
-
-T = TypeVar("T")
 
 
 def connect(
@@ -62,7 +60,7 @@ def _close_abandoned(connected: Future[Client]) -> None:
         threading.Thread(target=connected.result().__exit__, args=(None, None, None)).start()
 
 
-def _in_thread(function: Callable[[], T]) -> Future[T]:
+def _in_thread[T](function: Callable[[], T]) -> Future[T]:
     """Run ``function`` in a new thread. The loop's default executor would delay the loop's shutdown."""
     executor = ThreadPoolExecutor(1, thread_name_prefix="zkfence-connect")
     try:

@@ -12,13 +12,9 @@ permissions:
 
 jobs:
   test:
-    name: First tier (Python ${{ matrix.python }})
+    name: First tier
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.15"] # the oldest and the newest supported version
     steps:
       - uses: actions/checkout@v5
         with:
@@ -26,9 +22,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - if: github.event_name != 'schedule'
-        run: make test PYTHON=python${{ matrix.python }}
+        run: make test
       # Users get the newest dependencies from pip, not our pinned ones, so the weekly run tests those.
       - if: github.event_name == 'schedule'
-        run: make test-newest PYTHON=python${{ matrix.python }}
+        run: make test-newest

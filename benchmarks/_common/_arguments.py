@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 def count(text: str) -> int:
@@ -23,5 +20,5 @@ def seconds(text: str) -> float:
     return value
 
 
-def list_of(item: Callable[[str], T]) -> Callable[[str], list[T]]:
+def list_of[T](item: Callable[[str], T]) -> Callable[[str], list[T]]:
     return lambda text: [item(part) for part in text.split(",")]

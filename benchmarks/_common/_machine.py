@@ -37,6 +37,6 @@ def _commit() -> str:
         result = subprocess.run(
             ["git", "describe", "--always", "--dirty"], cwd=_ROOT, capture_output=True, text=True, check=True
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "no commit"
     return f"commit {result.stdout.strip()}"

@@ -25,5 +25,5 @@ class FlushCounter:
 def _count(stat: Path) -> int | None:
     try:
         return int(stat.read_text(encoding="ascii").split()[_FLUSHES])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None

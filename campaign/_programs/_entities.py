@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 from kazoo.exceptions import KazooException
 
@@ -23,8 +23,6 @@ _JOURNAL_BYTES: Final = 600  # journal growth before switching to the next entit
 _CAN_RETIRE: Final = hasattr(zkfence, "retire_marks")
 _LOCK_OPTIONS: Final[dict[str, Any]] = {"temporary": True} if _CAN_RETIRE else {}
 
-H = TypeVar("H", bound=Handle)
-
 
 def _is_rejection(error: ZkfenceError) -> bool:
     """Return whether the error means that the store rejected the request.
@@ -35,7 +33,7 @@ def _is_rejection(error: ZkfenceError) -> bool:
     return isinstance(error, Refused | MarkCorrupt) or "below the floor" in str(error)
 
 
-class Entities(Generic[H]):
+class Entities[H: Handle]:
     """Job runner for per-entity locks. ``append(handle, job, token)`` adds an entry to the resource's ledger."""
 
     def __init__(

@@ -1,10 +1,10 @@
 # A worker with zkfence and its store drivers, pinned by constraints.txt. Build from the repository root.
 ARG SUITE=trixie
-FROM debian:${SUITE}-slim
+FROM python:3.15-slim-${SUITE}
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends libpq5 python3 python3-venv \
+    && apt-get install --yes --no-install-recommends libpq5 \
     && rm -rf /var/lib/apt/lists/* \
-    && python3 -m venv /opt/zkfence \
+    && python3.15 -m venv /opt/zkfence \
     && useradd --system --uid 1000 worker
 ENV PATH=/opt/zkfence/bin:$PATH PYTHONUNBUFFERED=1
 WORKDIR /tmp/clone

@@ -81,6 +81,6 @@ class Reset:
 def _user_at_host() -> str:
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # containers may run under a UID that has no name
+    except OSError, KeyError:  # containers may run under a UID that has no name
         user = "?"
     return f"{user}@{socket.gethostname()}"

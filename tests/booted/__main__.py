@@ -11,7 +11,7 @@ from tests.tools.pages import ROOT
 
 from .isolation import defer_signals, run_isolated
 
-RELEASES = {"debian-12": ("bookworm", "3.11"), "debian-13": ("trixie", "3.13")}  # the suite and its Python
+RELEASES = {"debian-12": "bookworm", "debian-13": "trixie"}
 
 
 def parse_arguments():
@@ -28,9 +28,9 @@ def parse_arguments():
 
 
 def download(release, downloads, log):
-    suite, python = RELEASES[release]
+    suite = RELEASES[release]
     with log.open("w") as output:
-        command = [Path(__file__).with_name("download.sh"), downloads, suite, sys.executable, python]
+        command = [Path(__file__).with_name("download.sh"), downloads, suite, sys.executable]
         if not run_isolated(command, online=True, output=output):
             sys.exit(f"{log.read_text()[-3000:]}\nThe download of {release} failed.")
     return downloads / suite

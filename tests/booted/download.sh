@@ -1,17 +1,16 @@
 #!/bin/sh
 # Builds a Debian system in DIRECTORY/SUITE/root that has the pages' packages and wheels in its caches, but has not
-# installed them. PYTHON runs pip, and VERSION is the version of the suite's own Python.
+# installed them. The system gets a copy of PYTHON, because Debian's own is too old.
 #
-#     download.sh DIRECTORY SUITE PYTHON VERSION
+#     download.sh DIRECTORY SUITE PYTHON
 #
 # Concurrent runs can share DIRECTORY, because each part is built under a lock and never changes afterwards.
 set -euf
-downloads=$1 suite=$2 python=$3 version=$4
+downloads=$1 suite=$2 python=$3
+scripts=$(realpath "$(dirname "$0")/../../scripts")
 
-packages='zookeeper postgresql redis-server python3-venv'
+packages='zookeeper postgresql redis-server'
 wheels='hatchling hatch-fancy-pypi-readme kazoo msgpack redis psycopg[binary] psycopg-pool typer rich'
-# pip evaluates environment markers for the Python that runs it, so it can omit what only older versions need.
-wheels="$wheels async-timeout typing-extensions"
 
 # once NAME FUNCTION: run FUNCTION in the new directory NAME, unless another run has completed it.
 once() (
@@ -53,7 +52,8 @@ END
     apt-get -c apt.conf install --download-only --yes $packages
     # shellcheck disable=SC2086
     TMPDIR=$PWD "$python" -m pip download --no-cache-dir --disable-pip-version-check --dest root/var/cache/wheels \
-        --only-binary :all: --python-version "$version" $wheels
+        --only-binary :all: $wheels
+    "$scripts/copy-python.sh" "$python" root
 }
 
 mkdir -p "$downloads"

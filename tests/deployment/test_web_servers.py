@@ -3,7 +3,6 @@
 import contextlib
 import itertools
 import socket
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -16,12 +15,11 @@ from tests.tools.waiting import eventually
 
 BOOKS = ["cash", "sales", "wages", "rent", "tax"]
 STORES = ["postgres", "files"]
-EXEC = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
 UWSGI = "--http-socket 127.0.0.1:0 --master --processes 2 --module books"
 GUNICORN = "-m gunicorn books --preload --workers 2 --bind 127.0.0.1:0 --timeout 200 --no-control-socket"
 UVICORN = "-m uvicorn books:asgi --workers 2 --port 0 --lifespan off --timeout-worker-healthcheck 200"
 SERVERS = {
-    "uwsgi": ["-c", EXEC, str(Path(sys.executable).with_name("uwsgi")), "--home", sys.prefix, *UWSGI.split()],
+    "uwsgi": ["-c", "import pyuwsgi; pyuwsgi.run()", *UWSGI.split()],
     "gunicorn sync": GUNICORN.split(),
     "gunicorn threads": f"{GUNICORN} --threads 4".split(),
     "gunicorn gevent": f"{GUNICORN} --worker-class gevent".split(),

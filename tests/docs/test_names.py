@@ -29,7 +29,7 @@ def exists(name: str) -> bool:
     for prefix in ("",) if name.startswith("zkfence") else ("zkfence.", "zkfence_receivers."):
         try:
             resolve_name(prefix + name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             continue
         return True
     return False

@@ -677,7 +677,7 @@ class Chaos:
                     self._zk.set(counter, self._rng.choice(JUNK[:-1]))
                 else:
                     self._zk.delete(counter)  # succeeds only if there are no contenders
-        except (NoNodeError, NotEmptyError, IndexError):
+        except NoNodeError, NotEmptyError, IndexError:
             return
         self.done[what] += 1
 

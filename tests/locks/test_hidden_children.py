@@ -47,7 +47,7 @@ def alter_results(monkeypatch, alter):
 
     def altered(driver, batch):
         replies = send(driver, batch)
-        return replies._replace(results=tuple(map(alter, batch.operations, replies.results)))
+        return replies._replace(results=tuple(map(alter, batch.operations, replies.results, strict=False)))
 
     monkeypatch.setattr(Driver, "_send", altered)
 

@@ -7,7 +7,7 @@ import inspect
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
@@ -17,8 +17,6 @@ import zkfence
 from tests.tools import waiting
 from zkfence.aio import FencedLock
 from zkfence.testing import LocalEnsemble
-
-T = TypeVar("T")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -106,7 +104,7 @@ async def eventually(condition: Callable[[], bool], what: str) -> None:
     await asyncio.to_thread(waiting.eventually, condition, what)
 
 
-class CancelAt(Coroutine[Any, Any, T], Generic[T]):
+class CancelAt[T](Coroutine[Any, Any, T]):
     """A coroutine wrapper that cancels its task at the ``point``-th suspension (counting from 1).
 
     If ``late`` is true, the task is cancelled in the loop iteration in which the awaited result arrives. If it is

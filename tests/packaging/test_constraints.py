@@ -52,7 +52,7 @@ def test_constraints_satisfy_project_requirements() -> None:
     pinned = [Requirement(line.partition("--hash")[0]) for line in LINES]
 
     for wanted in map(Requirement, _requirements()):
-        # A package can have different pins for different Python versions.
+        # A package can have different pins for different platforms.
         versions = [one.specifier for one in pinned if canonicalize_name(one.name) == canonicalize_name(wanted.name)]
         assert versions, wanted
         assert all(wanted.specifier.contains(str(version).removeprefix("==")) for version in versions), wanted
@@ -71,7 +71,7 @@ def test_group_installs_its_indirect_dependencies_and_no_other_group() -> None:
     installed = _installed_for("test")
 
     assert {"kazoo", "redis", "django", "asgiref"} <= installed
-    assert not {"hatchling", "dask", "pandas", "mysqlclient", "sphinx", "uwsgi"} & installed
+    assert not {"hatchling", "dask", "pandas", "mysqlclient", "sphinx", "pyuwsgi"} & installed
 
 
 def test_kazoo_2_10_is_excluded() -> None:

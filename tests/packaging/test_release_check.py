@@ -50,10 +50,8 @@ def test_unknown_step_is_rejected_before_any_step_runs(check, tmp_path):
     assert not (tmp_path / "build").exists()
 
 
-def test_every_supported_python_is_checked():
-    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
-    oldest, *others = re.findall(r"Python :: (3\.\d+)", " ".join(classifiers))
-    checks = (ROOT / SCRIPT).read_text() + (ROOT / ".ci/run").read_text()
-    assert set(re.findall(r"python-(3\.\d+)", checks)) == set(others)  # the oldest is Debian 12's own
-    assert f'["{oldest}", "{others[-1]}"]' in (ROOT / ".github/workflows/test.yml").read_text()
-    assert f"Python {oldest} to {others[-1]}" in (ROOT / "README.md").read_text()
+def test_required_python_is_the_one_that_is_installed_and_documented():
+    version = (ROOT / ".python-version").read_text().strip()
+    assert tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"] == f">={version}"
+    assert f"needs Linux, Python {version} " in (ROOT / "README.md").read_text()
+    assert f"FROM python:{version}-" in (ROOT / "docker/worker/Dockerfile").read_text()

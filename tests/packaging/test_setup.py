@@ -28,7 +28,8 @@ def machine(tmp_path: Path) -> Path:
         (tools / name).symlink_to(found)
     _program(tools / "id", "echo 1000")
     shutil.copytree(ROOT / "scripts", tmp_path / "scripts")
-    shutil.copy(ROOT / "constraints.txt", tmp_path)
+    for name in "constraints.txt", ".python-version":
+        shutil.copy(ROOT / name, tmp_path)
     return tmp_path
 
 
@@ -72,7 +73,7 @@ def test_only_the_last_level_installs_tools_of_the_second_tier(machine: Path, le
     ran = _set_up(machine, level, JAVA_HOME=str(machine))
 
     (command,) = [line for line in ran.stderr.splitlines() if "install-debian-packages.sh" in line]
-    tools = {"rsync", "rclone", "default-jdk-headless", "nodejs", "npm"}
+    tools = {"rsync", "rclone", "default-jdk-headless"}
     assert tools & set(command.split()) == (tools if level == "all" else set())
 
 

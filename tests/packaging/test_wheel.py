@@ -34,7 +34,7 @@ def test_wheel_built_from_sdist_is_identical(wheel: Path, tmp_path: Path) -> Non
     build = [sys.executable, "-m", "hatchling", "build", "-d", tmp_path]
     subprocess.run([*build, "-t", "sdist"], cwd=ROOT, check=True)
     (sdist,) = tmp_path.glob("*.tar.gz")
-    subprocess.run(["tar", "-xf", sdist, "-C", tmp_path], check=True)  # Debian's Python 3.11 lacks tarfile filters
+    subprocess.run(["tar", "-xf", sdist, "-C", tmp_path], check=True)
     subprocess.run([*build, "-t", "wheel"], cwd=tmp_path / sdist.name.removesuffix(".tar.gz"), check=True)
 
     assert (tmp_path / wheel.name).read_bytes() == wheel.read_bytes()

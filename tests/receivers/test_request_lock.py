@@ -97,7 +97,6 @@ def test_nested_async_request_raises_instead_of_deadlocking() -> None:
             handle.delete,
             lambda: store.claim("r", grant),
             lambda: asyncio.create_task(task_block(grant).__aenter__()),  # type: ignore[arg-type, return-value]
-            # Before Python 3.12, wait_for() runs this in a separate task.
             lambda: asyncio.wait_for(handle.write(b"wrong"), 60),
             lambda: asyncio.gather(handle.delete()),  # type: ignore[return-value]
             lambda: asyncio.to_thread(sync_handle.write, b"wrong"),

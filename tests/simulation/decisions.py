@@ -6,11 +6,9 @@ An unscripted decision takes the default: the first option or the likelier outco
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from .randomness import Randomness
-
-_T = TypeVar("_T")
 
 
 class Deviation(NamedTuple):
@@ -56,6 +54,6 @@ class Decisions(Randomness):
     def randrange(self, start: int, stop: int | None = None, step: int = 1) -> int:
         return self.choice(range(start) if stop is None else range(start, stop, step))  # type: ignore[no-any-return]
 
-    def sample(self, population: Sequence[_T], k: int, *, counts: Iterable[int] | None = None) -> list[_T]:
+    def sample[T](self, population: Sequence[T], k: int, *, counts: Iterable[int] | None = None) -> list[T]:
         left = list(population)
         return [left.pop(self.decide(len(left))) for _ in range(k)]

@@ -114,7 +114,7 @@ class Worker:
             except EpochExhausted:
                 self._world.checker.exhausted(self._task.name)
                 break
-            except (core.SessionLost, LockLost):
+            except core.SessionLost, LockLost:
                 self._task.is_acquiring = False
                 raise
             response = yield effect
@@ -156,7 +156,7 @@ class Worker:
         if world.profile.uses_store:
             try:
                 yield from self._use(granted)
-            except (LostGrant, Refused, MarkCorrupt):
+            except LostGrant, Refused, MarkCorrupt:
                 return
         if world.rng.happens(world.profile.long_hold_rate) and all(client.holds(self._task, each) for each in attempts):
             yield WaitIdle()

@@ -84,7 +84,7 @@ def guards_of(workspace: Path) -> list[Path]:
 def cmdline_mentions(process: Path, workspace: Path) -> bool:
     try:
         return os.fsencode(workspace) in (process / "cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

@@ -7,20 +7,18 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import ClassVar, Final, Self, TypeVar
+from typing import ClassVar, Final, Self
 
 from zkfence_receivers.testing._wait import wait_until
 
 TIMEOUT: Final = 60.0  # seconds; only reached by failing tests
-
-E = TypeVar("E", bound=Exception)
 
 
 def eventually(condition: Callable[[], object], what: str, within: float = TIMEOUT, *, every: float = 0.01) -> None:
     assert wait_until(condition, within, every=every), f"not within {within:g} s: {what}"
 
 
-def eventually_raises(error: type[E], match: str, call: Callable[[], object]) -> E:
+def eventually_raises[E: Exception](error: type[E], match: str, call: Callable[[], object]) -> E:
     """Retry ``call``, which must always raise ``error``, until the message matches. Return that exception.
 
     On a loaded machine, a call with a short timeout can expire before it detects the expected cause.

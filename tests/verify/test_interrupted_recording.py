@@ -23,7 +23,7 @@ def interrupted(point):
 
     def profile(frame, event, argument):
         if event == "c_return" and argument.__name__ == "__enter__":
-            return  # only Python 3.14 runs a handler here, which leaves any `threading` lock held
+            return  # Python runs no handler between `__enter__` and the block
         is_point = event in ("call", "c_return") and frame.f_globals["__name__"].startswith("zkfence.verify")
         if is_point and next(points) == point:
             raised.append(frame.f_code.co_qualname)

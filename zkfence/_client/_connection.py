@@ -181,7 +181,7 @@ class BatchingConnection(StoppableConnection):
             return False
         # Use `with` rather than acquire(blocking=False) and try/finally. Another thread can inject an exception into
         # this one, as Dramatiq's time limit does. If that arrived between acquire() and `try`, the lock would stay
-        # held. On Python 3.14, `with` has such a gap too.
+        # held.
         with self._sending:
             sock = self._socket
             if not self._is_looping or not self._read_sock.sleeps or sock.is_tls:
@@ -191,7 +191,7 @@ class BatchingConnection(StoppableConnection):
                     self._sent_at = self._sent_at or time.monotonic()
                 sock.flush()
                 return not self.client._queue and not sock.has_output
-            except (ConnectionDropped, SessionExpiredError, OSError):
+            except ConnectionDropped, SessionExpiredError, OSError:
                 return False  # the connection thread will hit the same error and handle it
             except BaseException:
                 # Another thread has injected an exception into this one, possibly after flush() sent some bytes but

@@ -11,7 +11,7 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.protocol.states import Callback
@@ -21,8 +21,6 @@ from zkfence_receivers._shared._threads import join_thread
 from .._logging import get_logger
 from ._result import Result
 from ._socket import STOP_CHECK_INTERVAL, BufferedSocket, ShutdownDeadline, connect_socket, new_poller
-
-F = TypeVar("F", bound=Callable[..., object])
 
 _log: Final = get_logger()
 _CONNECT_TIMEOUT: Final = 2.0  # seconds; used when kazoo passes no timeout, as in its search for a writable server
@@ -132,7 +130,7 @@ class Handler(SequentialThreadingHandler):
         self.__init__(self.tls)  # type: ignore[misc]  # in place, because the client refers to this object
 
 
-def never_blocks(callback: F) -> F:
+def never_blocks[F: Callable[..., object]](callback: F) -> F:
     """Mark a watch callback as non-blocking, so that `Handler` runs it inline, before later responses are handled."""
     callback.never_blocks = True  # type: ignore[attr-defined]
     return callback

@@ -103,7 +103,7 @@ class BufferedSocket:
         while self._out:
             try:
                 sent = self._sock.send(self._out)
-            except (BlockingIOError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantWriteError:
                 self._writing_wants = select.POLLOUT
                 return
             except ssl.SSLWantReadError:
@@ -120,7 +120,7 @@ class BufferedSocket:
         self._reading_wants = select.POLLIN
         try:
             return self._sock.recv(_CHUNK)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return None
         except ssl.SSLWantWriteError:
             self._reading_wants = select.POLLOUT

@@ -98,5 +98,5 @@ def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[
     heads = (head, SetData(layout.namespace, identity)) if issued else (head,)
     try:
         yield from send_one(Multi((*heads, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))
-    except (NodeExists, NoNode, BadVersion, NotEmpty, ConnectionLost):
+    except NodeExists, NoNode, BadVersion, NotEmpty, ConnectionLost:
         yield Backoff(0)

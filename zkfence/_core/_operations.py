@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ._cache import Cache
 from ._ordering import ContenderOrder, order_of
@@ -248,8 +248,7 @@ Effect = Batch | WaitConnected | WaitChanged | Backoff
 WATCH_DELAY: Final = 0.05  # seconds after which a grant's node gets a watch
 BATCH: Final = 100  # requests per batch; kazoo's queue stalls at about 270 while disconnected
 
-T = TypeVar("T")
-Steps = Generator[Effect, Any, T]
+type Steps[T] = Generator[Effect, Any, T]
 """A protocol step: a generator that yields effects, receives their results and returns a ``T``."""
 
 

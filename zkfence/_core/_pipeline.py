@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from itertools import islice
-from typing import TypeVar
 
 from .._errors import LockError
 from ._operations import BATCH, Batch, Effect, Steps, send
 
-T = TypeVar("T")
 
-
-def pipeline(tasks: Sequence[Steps[T]]) -> Steps[list[T | LockError]]:
+def pipeline[T](tasks: Sequence[Steps[T]]) -> Steps[list[T | LockError]]:
     """Return the result of each task, or the `LockError` that it raised. Tasks must not watch nodes.
 
     A task's batch is never split, so the task gets the same ordering guarantees as when it runs alone.

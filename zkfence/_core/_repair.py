@@ -298,7 +298,7 @@ def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: b
             return RaiseResult(RaiseStatus.BUSY, inside[-1])
         try:
             yield from send_one(Multi(tuple(Delete(path) for path in to_delete)))
-        except (NoNode, NotEmpty):  # a contender joined or left concurrently
+        except NoNode, NotEmpty:  # a contender joined or left concurrently
             yield Backoff(tries)
             tries += 1
         except ConnectionLost:

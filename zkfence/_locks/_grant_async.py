@@ -11,7 +11,6 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final, Self
 
-from .._awaitable import ASYNC_ONLY
 from .._core._downgrade import downgrade
 from .._core._operations import SessionLost
 from .._errors import LockLost
@@ -41,8 +40,6 @@ class Grant(GrantBase):
     def __init__(self, holding: Holding, *, raises_if_lost: bool = False) -> None:
         super().__init__(holding, raises_if_lost=raises_if_lost)
         self._loop = asyncio.get_running_loop()
-
-    __enter__ = ASYNC_ONLY
 
     async def __aenter__(self) -> Self:
         return self

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Iterator
 from types import TracebackType
 
-from .._awaitable import BLOCKING_ONLY
 from .._errors import LockCancelled
 from ._grant import Grant
 from ._leadership_base import POLL_INTERVAL, TERM_DELAY, Event, LeadershipBase, TermBase
@@ -39,8 +38,6 @@ class Term(TermBase[Grant]):
         about a tenth of the session timeout is left to finish.
         """
         return not _wait_until(self._has_ended, seconds)
-
-    __aenter__ = BLOCKING_ONLY
 
     def __enter__(self) -> Grant:
         return self.grant

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from zkfence_receivers.words import StaleToken, Stamp
 
@@ -16,8 +16,6 @@ _GRACE_SHARE: Final = 0.1  # fraction of the session timeout that a leader gets 
 
 POLL_INTERVAL: Final = 0.1  # seconds between checks for a stop request, a loss or an approaching deadline
 TERM_DELAY: Final = 1.0  # seconds; avoids a busy loop if the work fails immediately
-
-G = TypeVar("G", bound=GrantBase)
 
 
 class Event(Protocol):
@@ -39,7 +37,7 @@ class LeadershipBase:
         return self._is_stopped or (self._until is not None and self._until.is_set())
 
 
-class TermBase(Generic[G]):
+class TermBase[G: GrantBase]:
     def __init__(self, grant: G, is_told: Callable[[], bool]) -> None:  # the name is part of the public signature
         self.grant: Final = grant
         self._should_stop = is_told

@@ -5,18 +5,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Final, ParamSpec
+from typing import Any, Final
 
 from zkfence_receivers._shared._durations import Duration, seconds
 
-from .._awaitable import BLOCKING_ONLY
 from .._contender import Contender
 from .._core._contenders import find_holder, list_contenders
 from .._core._kinds import EXCLUSIVE, READ
 from .._core._layout import Layout
 from .._core._operations import SessionLost, Steps
 from .._errors import LockCancelled, LockTimeout, NotConnected
-from .._session._driver import DeadlinePassed, Driver, T, leave_later, leave_now
+from .._session._driver import DeadlinePassed, Driver, leave_later, leave_now
 from .._session._holder_lookup import HolderLookup
 from .._session._holding import HoldingState
 from .._session._inherited_acl import with_acl
@@ -24,13 +23,11 @@ from .._session._session import Session
 from ._grant import Grant
 from ._lock_base import NO_RESPONSE, LockBase, SemaphoreBase, SimpleLockBase, current_owner
 
-P = ParamSpec("P")
-
 # Pending acquisitions and their lock objects. Not guarded by a mutex, so that signal handlers can call `cancel`.
 _acquiring: Final[dict[Driver, _Lock]] = {}
 
 
-def run_steps(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
+def run_steps[**P, T](session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
     """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
         try:
@@ -110,7 +107,7 @@ class _Lock(LockBase):
         assert grant is not None
         return grant
 
-    def _query(self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
+    def _query[T](self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
         self._session.check_usable(self.name)
         return run_steps(self._session, make_steps, self._layout, self.name)
 
@@ -156,8 +153,6 @@ class _Lock(LockBase):
         if events is not None:
             events.gave_up(None)
         return None
-
-    __aenter__ = BLOCKING_ONLY
 
     def __enter__(self) -> Grant:
         grant = self.acquire()

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from kazoo.client import KazooClient
 
 from zkfence_receivers._shared._durations import Duration, seconds
 
-from .._awaitable import ASYNC_ONLY, Pending
+from .._awaitable import Pending
 from .._contender import Contender
 from .._core._contenders import find_holder, list_contenders
 from .._core._kinds import EXCLUSIVE, READ
@@ -28,11 +28,10 @@ from .._session._session import Session
 from ._grant_async import Grant
 from ._lock_base import NO_RESPONSE, LockBase, SemaphoreBase, SimpleLockBase, is_green
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-async def run_steps(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
+async def run_steps[**P, T](
+    session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs
+) -> T:
     """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
         generator = steps(*arguments, **options)
@@ -90,7 +89,7 @@ class _Lock(LockBase):
         """Return the first holder, or ``None`` if the lock is free. See `contenders`."""
         return await self._query(find_holder)
 
-    async def _query(self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
+    async def _query[T](self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
         self._session.check_usable(self.name)
         return await run_steps(self._session, make_steps, self._layout, self.name)
 
@@ -154,8 +153,6 @@ class _Lock(LockBase):
             events.gave_up(None)
         return None
 
-    __enter__ = ASYNC_ONLY
-
     async def __aenter__(self) -> Grant:
         grant = await self.acquire()
         self._enter(current_task(), grant)
@@ -202,8 +199,7 @@ class FencedLock(_Lock, SimpleLockBase):
     A task that is cancelled while acquiring or releasing leaves no node behind. Cleanup continues in the background for
     as long as the session lives.
 
-    ``reentrant=True`` applies per *task*. In Python 3.11, `asyncio.wait_for` runs its argument in a separate task;
-    ``timeout=`` and `asyncio.timeout` do not.
+    ``reentrant=True`` applies per *task*.
     """
 
     __slots__ = ()

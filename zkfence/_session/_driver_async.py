@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 from .._core._attempt import Attempt
 from .._core._operations import (
@@ -101,8 +101,6 @@ _SMALL_BATCH: Final = 3  # maximum number of requests in a batch that follows `W
 _MAX_BACKLOG: Final = 240  # limit on the client's unread requests; more could block the event loop
 _BACKLOG_POLL_INTERVAL: Final = 0.005  # seconds
 
-T = TypeVar("T")
-
 
 class _Sent(NamedTuple):
     batch: Batch
@@ -167,7 +165,7 @@ class Driver:
         """Whether a watched node or the connection has changed since the last `WaitChanged` step."""
         return bool(self._fired)
 
-    async def run(self, steps: Steps[T], *, step_timeout: float | None = None) -> T:
+    async def run[T](self, steps: Steps[T], *, step_timeout: float | None = None) -> T:
         """Run the steps and return their result. Raises `DeadlinePassed`, `CancelledError` or the steps' error; the
         caller must then call `abandon`. ``step_timeout`` (seconds) resets the deadline before each step.
         """
@@ -333,7 +331,7 @@ async def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
                 try:
                     if not attempt.is_cleaned_up:
                         await driver.run(leave(attempt, session))
-                except (SessionLost, NotConnected):
+                except SessionLost, NotConnected:
                     attempt.session_lost()
     except DeadlinePassed:
         driver.abandon()

@@ -27,7 +27,7 @@ def table(columns: Sequence[Column], rows: Sequence[Sequence[str]], width: int |
         cut = min(excess, max(0, widths[index] - columns[index].min_width))
         widths[index] -= cut
         excess -= cut
-    return ["  ".join(map(_cell, columns, widths, row)).rstrip() for row in plain]
+    return ["  ".join(map(_cell, columns, widths, row, strict=True)).rstrip() for row in plain]
 
 
 def _cell(column: Column, width: int, text: str) -> str:

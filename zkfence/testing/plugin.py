@@ -30,7 +30,7 @@ from __future__ import annotations
 import contextlib
 import uuid
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import pytest
 
@@ -156,12 +156,9 @@ def zkfence_zk(zkfence_ensemble: LocalEnsemble) -> Iterator[KazooClient]:
         yield zk
 
 
-Server = TypeVar(
-    "Server", "LocalEnsemble", "LocalEtcd", "LocalMariaDB", "LocalPostgres", "LocalRedis", "LocalS3", "LocalMoto"
-)
-
-
-def _run_server(server: Server) -> Iterator[Server]:
+def _run_server[
+    Server: ("LocalEnsemble", "LocalEtcd", "LocalMariaDB", "LocalPostgres", "LocalRedis", "LocalS3", "LocalMoto")
+](server: Server) -> Iterator[Server]:
     """Run ``server`` for a fixture. If it is not installed, fail or skip the test with installation instructions."""
     from zkfence_receivers._shared._settings_text import boolean, variable
 

@@ -43,7 +43,7 @@ def _token(event: dict[str, Any], name: str) -> int:
         return 0
     try:
         token = int(value)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         token = 0
     if not 1 <= token <= MAX_TOKEN:
         raise ValueError(f"{name!r} must be a token, got {value!r}")

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, NoReturn, Self, TypeVar
+from typing import Any, NoReturn, Self
 
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps
 
@@ -15,8 +15,6 @@ from .._awaitable import Pending
 from .._locks._grant_base import GrantBase
 from .._session._holding import HoldingState
 from ._history import Invocation, Invoke, to_micros
-
-T = TypeVar("T")
 
 
 class _Grant:
@@ -53,7 +51,7 @@ class _Grant:
     def diagnose(self, error: StaleToken) -> Refused:
         return self._grant.diagnose(error)  # type: ignore[no-any-return]
 
-    def _guarded(self, action: str, call: Callable[[], T]) -> T:
+    def _guarded[T](self, action: str, call: Callable[[], T]) -> T:
         invocation = self._invoke(action, **self._fields)
         try:
             result = call()

@@ -9,12 +9,12 @@ from ..words import CLAIMS, Action, MarkCorrupt, OutcomeUnknown
 from ._errors import FAILURES, translate
 from ._lock import HeldLock
 from ._names import FileNames
-from ._recovery import K, current_state
+from ._recovery import current_state
 from ._root import Root
 from ._state import DataStatus, ResourceFiles, ResourceState
 
 
-def perform_locked(
+def perform_locked[K: ResourceState](
     root: Root, kind: type[K], request: Request, perform: Callable[[HeldLock[ResourceState], K, Request], Reply]
 ) -> Reply:
     """A signal handler can raise an `OSError` after the commit, so the files decide whether the request failed."""
@@ -37,7 +37,7 @@ def perform_locked(
 def _was_applied(root: Root, kind: type[ResourceState], request: Request, revision: int) -> bool:
     try:
         found = kind(root, request.resource)
-    except (OSError, MarkCorrupt):  # the store itself is failing, and its errors after a commit are `InDoubt`
+    except OSError, MarkCorrupt:  # the store itself is failing, and its errors after a commit are `InDoubt`
         return False
     # An adoption, or a write with a new token, stores a claim before its data.
     if isinstance(found, ResourceFiles) and found.data is DataStatus.FOREIGN:

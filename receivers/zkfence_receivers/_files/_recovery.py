@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import stat
-from typing import Final, TypeVar
+from typing import Final
 
 from ._dataset_files import DatasetFiles
 from ._errors import OtherForm, UnsafeEntry
@@ -15,12 +15,10 @@ from ._sidecar_files import SidecarFiles
 from ._state import ResourceFiles, ResourceState
 from ._xattr_files import XattrFiles
 
-K = TypeVar("K", bound=ResourceState)
-
 FILES: Final[dict[Keeping, type[ResourceFiles]]] = {Keeping.XATTR: XattrFiles, Keeping.SIDECAR: SidecarFiles}
 
 
-def current_state(lock: HeldLock[ResourceState], kind: type[K], root: Root, resource: str) -> K:
+def current_state[K: ResourceState](lock: HeldLock[ResourceState], kind: type[K], root: Root, resource: str) -> K:
     """Return the cached state if it is still valid. Otherwise reload it and recover from any interrupted change."""
     root.check_location(resource)
     cached = lock.cached

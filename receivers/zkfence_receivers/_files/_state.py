@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields
 from enum import Enum
-from typing import ClassVar, Final, TypeVar, final
+from typing import ClassVar, Final, final
 
 from ..words import Mark, MarkCorrupt, Token
 from ._directory import FileIdentity, Source
@@ -62,7 +62,7 @@ class ResourceState(ABC):
             raise
 
     @final
-    def _read_sidecar(self, kind: type[R]) -> R | None:
+    def _read_sidecar[R: Record](self, kind: type[R]) -> R | None:
         found = self._root.meta.find(self._names.mark)
         self._mark_identity = None if found is None else found.identity
         if found is None or found.content is None:
@@ -159,9 +159,6 @@ class Record:
         check_number(self.revision, "revision", 1)
 
 
-R = TypeVar("R", bound=Record)
-
-
 def encode_record(record: Record) -> bytes:
     values = {field.name: getattr(record, field.name) for field in fields(record) if field.name != "mark"}
     form = {} if record.form == _FILE else {"form": record.form}
@@ -169,7 +166,7 @@ def encode_record(record: Record) -> bytes:
     return f"{line}\n{record.mark.to_json()}\n".encode()
 
 
-def decode_record(kind: type[R], raw: bytes, resource: str) -> R:
+def decode_record[R: Record](kind: type[R], raw: bytes, resource: str) -> R:
     """Parse a record of class ``kind``, or raise `MarkCorrupt`. The caller must check its ``resource`` field."""
     line, _, mark = raw.partition(b"\n")
     try:

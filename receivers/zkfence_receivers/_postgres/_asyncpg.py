@@ -90,7 +90,7 @@ class Asyncpg:
         return Lookup(pool)
 
     @contextlib.asynccontextmanager
-    async def _exchange(self, *, interruptible: bool) -> AsyncGenerator[None, None]:
+    async def _exchange(self, *, interruptible: bool) -> AsyncGenerator[None]:
         """Use the connection exclusively, after waiting for any statement that the adapter has in flight.
 
         An error from the server leaves the connection open, and so does the task's cancellation if ``interruptible`` is

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Generator
-from typing import TypeVar
 
 import psycopg
 from psycopg.pq import PipelineStatus, TransactionStatus
@@ -28,8 +27,6 @@ from ._steps import (
     begin_mode,
     check_alive,
 )
-
-T = TypeVar("T")
 
 
 class BorrowedConnection:
@@ -138,7 +135,7 @@ def connect_if_extra(limit: ConnectionLimit, slot: Slot, connect: Callable[[], o
         limit.wait_again(slot)
 
 
-def drive(steps: Steps[T], execute: Callable[[Step], list[Result]]) -> T:
+def drive[T](steps: Steps[T], execute: Callable[[Step], list[Result]]) -> T:
     """Run a protocol generator to completion, passing each step to ``execute``."""
     try:
         step = next(steps)
@@ -155,9 +152,7 @@ def drive(steps: Steps[T], execute: Callable[[Step], list[Result]]) -> T:
 
 
 @contextlib.contextmanager
-def detect_disconnect(
-    connection: Connection | AsyncConnection, *, commits: bool = False
-) -> Generator[None, None, None]:
+def detect_disconnect(connection: Connection | AsyncConnection, *, commits: bool = False) -> Generator[None]:
     """Raise `ConnectionLost` if the connection breaks, or if the synchronous standby does not confirm a commit.
 
     ``commits`` means that the statements end with COMMIT. A cancellation that leaves its outcome open then counts too.

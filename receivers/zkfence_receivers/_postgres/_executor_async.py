@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import psycopg
 from psycopg.pq import PipelineStatus, TransactionStatus
@@ -26,8 +25,6 @@ from ._steps import (
     begin_mode,
     check_alive,
 )
-
-T = TypeVar("T")
 
 
 class BorrowedConnection:
@@ -112,7 +109,7 @@ class BorrowedConnection:
         return connection
 
 
-async def drive(steps: Steps[T], execute: Callable[[Step], Awaitable[list[Result]]]) -> T:
+async def drive[T](steps: Steps[T], execute: Callable[[Step], Awaitable[list[Result]]]) -> T:
     try:
         step = next(steps)
         while True:

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
-from typing import Any, Final, Literal, TypeVar, overload
+from typing import Any, Final, Literal, overload
 
 import psycopg
 
@@ -33,9 +33,6 @@ from ._sessions import block_mode
 from ._settings import PostgresSettings
 from ._steps import AsyncConnection, Steps
 from ._transaction import PostgresBlock, cancel_statement, close_block, explain_error, open_block
-
-T = TypeVar("T")
-S = TypeVar("S", bound=AsyncSqlAlchemySession)
 
 # Seconds that `PostgresReceiver._abandon` may spend on cancelling a statement. The cancelled task's CancelledError
 # propagates only afterwards, so keep this short.
@@ -117,11 +114,11 @@ class PostgresReceiver(Receiver):
         isolation_level: IsolationLevel = "READ COMMITTED",
     ) -> contextlib.AbstractAsyncContextManager[psycopg.AsyncConnection[Any]]: ...
     @overload
-    def transaction(
+    def transaction[S: AsyncSqlAlchemySession](
         self, resource: str | Grants, grant: Claimant | Stamp | None = None, /, *, session: S
     ) -> contextlib.AbstractAsyncContextManager[S]: ...
     @overload
-    def transaction(
+    def transaction[S: AsyncSqlAlchemySession](
         self, resource: str, grant: Claimant | Stamp, /, session: S
     ) -> contextlib.AbstractAsyncContextManager[S]: ...
 
@@ -162,7 +159,7 @@ class PostgresReceiver(Receiver):
         for steps in _health.trials(self._protocol):
             await self._run(steps)
 
-    async def _run(self, steps: Steps[T], *locks: str) -> T:
+    async def _run[T](self, steps: Steps[T], *locks: str) -> T:
         async with self._limit.async_slot(locks):
             borrowed = BorrowedConnection(self._connections)
             try:
@@ -180,7 +177,7 @@ class PostgresReceiver(Receiver):
     @contextlib.asynccontextmanager
     async def _block(
         self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
-    ) -> AsyncGenerator[AsyncConnection, None]:
+    ) -> AsyncGenerator[AsyncConnection]:
         protocol, source, resources = self._protocol, self._connections, [request.resource for request in requests]
         async with self._limit.async_slot(resources, counted=joined is None):
             runner = JoinedConnection(joined, source) if joined else BorrowedConnection(source)
@@ -241,7 +238,7 @@ class PostgresHandle(Handle):
         self, *, isolation_level: IsolationLevel = "READ COMMITTED"
     ) -> contextlib.AbstractAsyncContextManager[psycopg.AsyncConnection[Any]]: ...
     @overload
-    def transaction(self, session: S) -> contextlib.AbstractAsyncContextManager[S]: ...
+    def transaction[S: AsyncSqlAlchemySession](self, session: S) -> contextlib.AbstractAsyncContextManager[S]: ...
 
     def transaction(
         self, session: AsyncSqlAlchemySession | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"

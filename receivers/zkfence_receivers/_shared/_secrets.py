@@ -8,12 +8,11 @@ import os
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from ._enums import plain
 from ._settings_text import check_text, trimmed, variable
 
-T = TypeVar("T")
 Secret: TypeAlias = Callable[[], str]  # returns the current value; raises ValueError
 
 _log: Final = logging.getLogger("zkfence.secrets")
@@ -72,7 +71,7 @@ def _warn_about_whitespace(file: Path, what: str) -> None:
     _log.warning("the secret in %s starts or ends with whitespace; remove that unless it is part of the secret", what)
 
 
-class Renewable(Generic[T]):
+class Renewable[T]:
     """A value that is reloaded from files on every call.
 
     The constructor raises if ``load`` fails. Later calls return the last good value instead, because a file may be in

@@ -13,15 +13,13 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from ..words import StoreFailed
 from . import _tables
 from ._connections import BorrowedConnection, SqlitePool
 from ._database import _MAX_DELAY, Connection, DatabaseFile, Files, Prepare, _identity_of, _state_of, is_settled
 from ._errors import code_of, translated
-
-T = TypeVar("T")
 
 _UNRECOVERED: Final = (
     "{} cannot be read without write access ({}). Its -wal file needs a readable -shm file, and a -journal file needs "
@@ -30,7 +28,7 @@ _UNRECOVERED: Final = (
 
 
 class ReadOnlyDatabase(DatabaseFile):
-    def read(
+    def read[T](
         self, connections: SqlitePool, resource: str, query: Callable[[sqlite3.Connection, str], T], deadline: float
     ) -> T:
         def attempt(connection: sqlite3.Connection) -> T:

@@ -65,7 +65,7 @@ class Versions(ABC):
     def is_due(self, now: float, retention: float) -> bool:
         try:
             return not 0 <= now - float(self.last_sweep() or b"") < min(retention / 10, _MAX_POSTPONEMENT)
-        except (ValueError, ReceiverError):  # the record is only an optimization
+        except ValueError, ReceiverError:  # the record is only an optimization
             return True
 
     def sweep(self, now: float, retention: float, *, bounded: bool = False) -> int:

@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from .. import aio
 from .._receiver import Handle, Receiver
@@ -15,8 +15,6 @@ from .._reset import Reset
 from ..words import Claimant, Mark, Stamp, Token
 from ._harness import AnyReceiver, Opened
 
-T = TypeVar("T")
-
 
 class LoopThread:
     def __init__(self) -> None:
@@ -24,7 +22,7 @@ class LoopThread:
         self._thread = threading.Thread(target=self._serve, name="zkfence-conformance-loop", daemon=True)
         self._thread.start()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     def close(self) -> None:

@@ -16,12 +16,9 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .._shared._proc import read_stats
-
-T = TypeVar("T")
-S = TypeVar("S")
 
 _SUITE_PATH: Final = str(Path(__file__).parent)
 _STDLIB_PATHS: Final = (sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"))
@@ -93,7 +90,7 @@ class Stepper:
             threading.settrace(before[0])
             threading.setprofile(before[1])
 
-    def prepare(self, work: Callable[[], T]) -> T:
+    def prepare[T](self, work: Callable[[], T]) -> T:
         """Run ``work`` in the slow thread without counting its lines."""
         return self._slow.submit(work).result()
 
@@ -114,7 +111,7 @@ class Stepper:
         after_calls = _spread_evenly(sorted(step for step in self._after_calls if step <= self._steps), limit // 2)
         return sorted({*after_calls, *_spread_evenly(range(1, self._steps + 1), limit - len(after_calls))})
 
-    def interleave(self, slow: Callable[[], S], fast: Callable[[], T], step: int) -> tuple[S, T]:
+    def interleave[S, T](self, slow: Callable[[], S], fast: Callable[[], T], step: int) -> tuple[S, T]:
         """Run ``slow``, pausing it before line ``step`` until ``fast`` finishes or appears to be blocked.
 
         If ``slow`` never reaches that line, ``fast`` runs after it.
@@ -139,7 +136,7 @@ class Stepper:
             start.set()
         return first, running.result()
 
-    def _run(self, slow: Callable[[], S], stop_at: int) -> S:
+    def _run[S](self, slow: Callable[[], S], stop_at: int) -> S:
         self._steps, self._stop_at, self._after_calls = 0, stop_at, set()
 
         def counted() -> S:

@@ -62,7 +62,7 @@ def race(store: Receiver, resource: str, seed: int, seconds: float) -> list[Even
             mark_token = None if refusal.mark is None else refusal.mark.token
         except OutcomeUnknown:
             outcome = "unknown"
-        except (StoreBusy, StoreFailed):
+        except StoreBusy, StoreFailed:
             outcome = "failed"
         writes += write and outcome == "accepted"
         events.append(Event(int(token), holder, write, invoked, time.monotonic(), outcome, mark_token))
@@ -154,7 +154,7 @@ def run_writer(
                 acknowledged(token, op)
         except StaleToken:
             pass
-        except (OutcomeUnknown, StoreFailed, StoreBusy):
+        except OutcomeUnknown, StoreFailed, StoreBusy:
             stop.wait(0.01)  # the store is down
 
 

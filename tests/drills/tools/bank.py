@@ -222,7 +222,7 @@ class Bank:
             for account, stamp, *_ in replaced:
                 try:
                     ledger.overwrite(store, account, stamp)
-                except (StaleToken, WrongNamespace):
+                except StaleToken, WrongNamespace:
                     continue
                 raise AssertionError(f"{account} accepted the stamp of a replaced holder: {stamp.to_json()}")
         assert {each.has_written for each in replaced} == {True, False}, "both kinds of stamps must be replayed"

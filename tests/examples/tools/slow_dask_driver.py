@@ -20,5 +20,5 @@ if __name__ == "__main__":
     with Client(sys.argv[2]), zkfence.connect(session_timeout=10) as zk, open_receiver(sys.argv[1]) as store:
         try:
             publish(zk, store, dd.from_map(slowly, [1, 9], meta=load_sales(0)[:0]))
-        except (zkfence.LockLost, StaleToken):
+        except zkfence.LockLost, StaleToken:
             print("rejected")

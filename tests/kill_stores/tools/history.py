@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from zkfence_receivers import (
     Action,
@@ -32,7 +32,6 @@ from zkfence_receivers import (
 LOCK: Final = "0f3c9a1e/kills"
 RESOURCES: Final = ("one", "two", "three")
 
-T = TypeVar("T")
 Number = tuple[int, int]  # (token, op), which orders all requests on a resource
 
 
@@ -132,7 +131,7 @@ def observe(store: Receiver, resource: str, timeout: float) -> Observed:
     return _retry(attempt, timeout, StaleToken)  # retry if a newer holder wrote in between
 
 
-def _retry(attempt: Callable[[], T], timeout: float, *transient: type[ReceiverError]) -> T:
+def _retry[T](attempt: Callable[[], T], timeout: float, *transient: type[ReceiverError]) -> T:
     """Call ``attempt`` and retry transient errors until the timeout.
 
     Some components of a restarted store may not be ready yet.

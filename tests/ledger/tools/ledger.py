@@ -89,7 +89,7 @@ class Ledger:
             try:
                 handle = writer.store.claim(writer.resource, Grant(next(self._numbers)))
                 value = handle.read() or b""
-            except (RetryableError, OutcomeUnknown):  # neither changes any data
+            except RetryableError, OutcomeUnknown:  # neither changes any data
                 continue
             for _ in range(CHANGES_PER_CLAIM):
                 number = next(self._numbers)

@@ -22,7 +22,7 @@ def memory_dir() -> Path | None:
     try:
         with tempfile.NamedTemporaryFile(dir=folder) as file:
             os.setxattr(file.fileno(), "user.zkfence", b"")
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
     return folder
 

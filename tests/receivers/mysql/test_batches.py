@@ -96,7 +96,7 @@ def test_error_is_true_if_the_connection_is_cut_at_any_packet(bench, driver, all
                 token, proxy.remaining, possible = next(tokens), packet, [2]
                 try:
                     worker.job(token)
-                except (RetryableError, sqlalchemy.exc.DBAPIError, pymysql.Error, Error):
+                except RetryableError, sqlalchemy.exc.DBAPIError, pymysql.Error, Error:
                     possible = [0]
                 except OutcomeUnknown:
                     possible = [0, 2]

@@ -7,9 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 NOT_WHITELISTED: Final = "4lw.commands.whitelist does not include {}"
 
@@ -29,7 +27,7 @@ class Finding:
     advice: str = ""
 
 
-def in_thread(task: Callable[[], T]) -> Future[T]:
+def in_thread[T](task: Callable[[], T]) -> Future[T]:
     """Run ``task`` in a daemon thread, so that a hung DNS lookup or store cannot block the exit."""
     future: Future[T] = Future()
 

@@ -11,13 +11,12 @@ from __future__ import annotations
 import functools
 import traceback
 from collections.abc import Callable
-from typing import Final, ParamSpec
+from typing import Final
 
 from ..._shared._settings_text import boolean, variable
 from ...words import ReceiverError
 from ._interrupts import raised_by_signal_handler
 
-P = ParamSpec("P")
 SWITCH: Final = "ZKFENCE_ORM_HOOKS"
 
 
@@ -37,12 +36,12 @@ class Hooks:
         self._orm = orm
         self.failure: Exception | None = None
 
-    def contained(self, hook: Callable[P, object]) -> Callable[P, None]:
+    def contained[**P](self, hook: Callable[P, object]) -> Callable[P, None]:
         @functools.wraps(hook)
         def call(*arguments: P.args, **options: P.kwargs) -> None:
             try:
                 hook(*arguments, **options)
-            except (RecursionError, MemoryError, OSError):
+            except RecursionError, MemoryError, OSError:
                 raise
             except Exception as error:
                 # A hook that is incompatible with the ORM's version raises a built-in exception, such as

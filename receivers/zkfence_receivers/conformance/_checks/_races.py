@@ -119,7 +119,7 @@ class RaceChecks(Checks):
         def send(store: Receiver, resource: str) -> bool | None:
             try:
                 return store.apply_stamped(resource, None, stamp(7, 2)).duplicate
-            except (StoreBusy, OutcomeUnknown):
+            except StoreBusy, OutcomeUnknown:
                 return None
 
         def prepare(resource: str) -> str:
