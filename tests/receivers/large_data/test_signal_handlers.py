@@ -6,6 +6,7 @@ package in turn. `-rP` shows how many points they try.
 
 import errno
 import inspect
+import gc
 import itertools
 import sys
 import tempfile
@@ -209,6 +210,8 @@ CASES = [
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:old versions of deleted data remain")
+# If the exception arrives just as open() or socket() returns, only the finalizer can close the result.
+@pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
 @pytest.mark.parametrize(("backend", "way", "make_error"), CASES, indirect=["backend"])
 def test_interrupted_commit_leaves_the_old_or_the_new_version(backend, way, make_error):
     for point in itertools.count(1):
@@ -238,4 +241,5 @@ def test_interrupted_commit_leaves_the_old_or_the_new_version(backend, way, make
             assert resource.read() == b"next"
         if not interruption.where:
             break
+    gc.collect()  # while those warnings are still ignored
     assert point > 10
