@@ -5,8 +5,8 @@ package in turn. `-rP` shows how many points they try.
 """
 
 import errno
-import inspect
 import gc
+import inspect
 import itertools
 import sys
 import tempfile

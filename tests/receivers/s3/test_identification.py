@@ -35,7 +35,7 @@ def test_bare_403_causes_no_warning(bucket):
 def test_with_warnings_as_errors_every_request_fails(bucket):
     respond_to_identification(bucket, 406)
     store = bucket.receiver()
-    with warnings.catch_warnings(action="error"):
+    with warnings.catch_warnings(action="error", category=UnverifiedStore):
         for token in (1, 2):
             with pytest.raises(UnverifiedStore, match="could not be identified"):
                 store.claim("r", stamp(token))

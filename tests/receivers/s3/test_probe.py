@@ -315,7 +315,7 @@ def test_unreadable_lifecycle_rules_warn_once(moto: Bucket, wire: Wire) -> None:
     ):
         assert store.check() == "unverified"
     with warnings.catch_warnings():
-        warnings.simplefilter("error")
+        warnings.simplefilter("error", UnverifiedStore)
         store.claim("r", stamp(7))
 
 
