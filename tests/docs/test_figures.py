@@ -20,13 +20,14 @@ def measured(row):
 
 def test_readme_summary_matches_benchmarks():
     rows = (
-        r"`(redis|files|postgres|postgres-orders|mariadb|sqlite)`",
-        r"`\w+-(sqlalchemy|django)",
+        r"`(redis|files|postgres|postgres-orders|mariadb|sqlite)` ",
+        r"`(\w+-(sqlalchemy|django)|.+, on MySQL)",
+        "`gateway`",
         "`s3",
         "`FOR UPDATE`",
     )
-    plain, orm, s3, for_update = (measured(row) for row in rows)
+    plain, orm, gateway, s3, for_update = (measured(row) for row in rows)
 
     assert f" {plain} times the rate" in README
-    assert f"{orm}, and on S3, {s3}." in README
+    assert f"{orm} through an ORM or on Oracle's MySQL, {gateway} through the gateway, and {s3} on S3." in README
     assert f" is {for_update} times as fast" in README
