@@ -47,7 +47,9 @@ class Interruption:
     def begin(self):
         sys.setprofile(self._count)
 
-    def _count(self, frame, event, _):
+    def _count(self, frame, event, argument):
+        if event == "c_return" and argument.__name__ == "__enter__":
+            return  # Python runs no handler between `__enter__` and the block
         code = frame.f_code
         is_resumed = event == "call" and code.co_flags & inspect.CO_GENERATOR
         if event in self.events and code.co_filename.startswith(self.path) and not is_resumed:
