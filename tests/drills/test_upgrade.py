@@ -40,7 +40,7 @@ def test_transfers_continue_through_migration(request, cleanup, open_bank, zooke
     operator = Operator({"STORE": f"'{ledger.url}'"})
     command, routines = inline_code("upgrade-zkfence.md", "Steps", "zkfence receiver migrate [^`]+|--routines")
     migrate = f"{command} {routines}" if is_mysql else command
-    (check,) = inline_code("upgrade-zkfence.md", "Check the result", "zkfence [^`]+")
+    (check,) = inline_code("upgrade-zkfence.md", "Check the result", "zkfence receiver [^`]+")
     ledger.create_table()
     ledger.fill()
     ledger.sql("CREATE TABLE savings (id integer PRIMARY KEY, balance integer)")

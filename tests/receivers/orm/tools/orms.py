@@ -39,7 +39,7 @@ class Thing(Base):
     price: Mapped[Decimal | None] = mapped_column(Numeric(6, 2))
     data: Mapped[dict | None] = mapped_column(MutableDict.as_mutable(JSON))
     parent_id: Mapped[int | None] = mapped_column(ForeignKey("things.id"))
-    parts: Mapped[list[Thing]] = relationship(cascade="save-update, delete-orphan, delete")
+    parts = relationship("Thing", cascade="save-update, delete-orphan, delete")
 
 
 class DjangoThing(models.Model):
