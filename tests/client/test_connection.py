@@ -500,6 +500,7 @@ def test_blocking_callback_does_not_delay_requests(zk: zkfence.Client, zkfence_n
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="no interval timers")
+@pytest.mark.usefixtures("without_gc")
 def test_signal_storm_leaves_no_pending_requests(zk: zkfence.Client, zkfence_namespace: str) -> None:
     class Interrupted(BaseException):
         pass

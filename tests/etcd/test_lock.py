@@ -215,6 +215,7 @@ def test_interrupt_removes_waiter(lock: EtcdLock, monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.parametrize("kind", [TimeoutError, ConnectionError, ValueError])
 @pytest.mark.parametrize("during", ["watch", "kv/txn"])
+@pytest.mark.usefixtures("without_gc")
 def test_signal_handler_exception_propagates_to_caller(
     zkfence_etcd: LocalEtcd, lock: EtcdLock, kind: type[Exception], during: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

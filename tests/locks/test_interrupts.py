@@ -208,6 +208,7 @@ def test_interrupted_release_wakes_waiter_in_same_session(
     waiting.release()
 
 
+@pytest.mark.usefixtures("without_gc")
 def test_time_limit_interrupts_waiting_thread(lock: FencedLock, other: FencedLock, nodes: Nodes, monkeypatch) -> None:
     """Dramatiq enforces its time limit by setting an exception in the worker thread."""
 

@@ -45,6 +45,7 @@ class Interruption:
             self.path, self.events = f"{self.path}/_object_store/_boto3.py", ("call",)
 
     def begin(self):
+        gc.disable()  # Python would discard the error if a point were in the finalizer of an earlier store
         sys.setprofile(self._count)
 
     def _count(self, frame, event, argument):
@@ -227,6 +228,7 @@ def test_interrupted_commit_leaves_the_old_or_the_new_version(backend, way, make
                 raised = error.with_traceback(None)  # ends suspended generators, as leaving an except clause does
             finally:
                 sys.setprofile(None)
+                gc.enable()
             print(f"point {point}: {interruption.where}")
             is_retryable = isinstance(raised, RetryableError) and raised is not interruption.error
             if way in (Adoption, Sweep):

@@ -13,14 +13,6 @@ from .tools.databases import Grant, Postgres
 from .tools.orms import Core, Django, SyncSession, only
 
 
-@pytest.fixture
-def without_gc():
-    """Leave only reference counting, so that a reference cycle keeps its objects alive."""
-    gc.disable()
-    yield
-    gc.enable()
-
-
 @only(SyncSession, on=Postgres)
 def test_session_is_freed_after_its_commit_failed(db, orm, open_orm):
     def job(second_engine):

@@ -39,7 +39,7 @@ def on(*orms, pooled=()):
 
 
 @pytest.fixture
-def interrupt(db, stack):
+def interrupt(db, stack, without_gc):
     """Return a function that runs ``statement`` until it blocks, calls ``meanwhile``, and raises `TimeLimit`."""
     db.sql("SELECT pg_advisory_lock(1)")
     stack.callback(signal.signal, signal.SIGUSR1, signal.getsignal(signal.SIGUSR1))

@@ -37,6 +37,7 @@ def block(store, token):
 
 @pytest.mark.parametrize("interrupt", [TimeLimit, GreenTimeout])
 @pytest.mark.parametrize("call", [claim, write, block])
+@pytest.mark.usefixtures("without_gc")
 def test_time_limit_interrupts_wait_for_locked_mark(bench, call, interrupt):
     def expire(*_):
         other.rollback()  # a request that swallows the interrupt then succeeds without waiting

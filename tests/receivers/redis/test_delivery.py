@@ -218,6 +218,7 @@ def test_unreachable_server_raises_store_failed(closed_address: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_gc")
 def test_interrupted_request_leaves_no_unread_response(server: LocalRedis, direct: redis.Redis) -> None:
     class Interrupt(BaseException):
         pass

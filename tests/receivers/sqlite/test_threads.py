@@ -104,6 +104,7 @@ def test_block_on_main_thread_or_event_loop_rejects_other_threads(store, sales, 
     assert sales() == []
 
 
+@pytest.mark.usefixtures("without_gc")
 def test_signal_during_the_end_of_a_block_is_not_swallowed(store):
     def interrupt(frame, event, function):
         """Raise as soon as Python code runs after the next statement has started, as a signal handler would."""
