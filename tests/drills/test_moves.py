@@ -7,6 +7,7 @@ import pymysql
 import pytest
 
 from tests.tools.mysql_replica import ReplicatedMySQL
+from tests.tools.waiting import eventually
 from zkfence_receivers import UnsafeStore
 from zkfence_receivers.testing import LocalPostgres
 
@@ -109,6 +110,33 @@ def test_transfers_follow_thaw_and_move(request, open_bank, tmp_path, kind, name
         assert len(site.new.sql("SHOW EVENTS")) == 1
     check_result(site)
     bank.audit()
+
+
+def test_move_keeps_the_writes_of_a_running_event(mysql_site, tmp_path):
+    def is_event_running():
+        return any(row[4] == command for row in old.sql(show))
+
+    section = PAGE, "Moving MariaDB and MySQL"
+    stop, show, command = inline_code(*section, "SET GLOBAL [^`]+|SHOW PROCESSLIST|Connect")
+    old, new = mysql_site.old, mysql_site.new
+    old.create()
+    old.sql("CREATE TABLE steps (step integer PRIMARY KEY)")
+    old.sql("SET GLOBAL event_scheduler = ON")
+    old.sql(
+        "CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY DO BEGIN INSERT INTO steps VALUES (1); "
+        "WHILE NOT EXISTS (SELECT 1 FROM steps WHERE step = 2) DO DO SLEEP(0.05); END WHILE; "
+        "INSERT INTO steps VALUES (3); END"
+    )
+    eventually(lambda: old.sql("SELECT step FROM steps"), "the event has started")
+
+    for server in "old", "new":
+        mysql_site.operator.run(f"mysql -h {server}.example -e '{stop}'")
+    assert is_event_running()
+    old.sql("INSERT INTO steps VALUES (2)")
+    eventually(lambda: not is_event_running(), "the event has finished")
+    for block in code_blocks("freeze-sql.md", "Freezing MariaDB and MySQL") + code_blocks(*section):
+        mysql_site.operator.run(block.replace("/backup", str(tmp_path)))
+    assert new.sql("SELECT step FROM steps ORDER BY step") == [(1,), (2,), (3,)]
 
 
 def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
