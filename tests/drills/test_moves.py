@@ -131,6 +131,7 @@ def test_move_keeps_the_writes_of_a_running_event(mysql_site, tmp_path):
 
     for server in "old", "new":
         mysql_site.operator.run(f"mysql -h {server}.example -e '{stop}'")
+    assert [each.sql("SELECT @@event_scheduler") for each in (old, new)] == [[("OFF",)]] * 2
     assert is_event_running()
     old.sql("INSERT INTO steps VALUES (2)")
     eventually(lambda: not is_event_running(), "the event has finished")
