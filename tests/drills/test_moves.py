@@ -131,13 +131,13 @@ def test_move_keeps_the_writes_of_a_running_event(mysql_site, tmp_path):
 
     for server in "old", "new":
         mysql_site.operator.run(f"mysql -h {server}.example -e '{stop}'")
-    assert [each.sql("SELECT @@event_scheduler") for each in (old, new)] == [[("OFF",)]] * 2
     assert is_event_running()
     old.sql("INSERT INTO steps VALUES (2)")
     eventually(lambda: not is_event_running(), "the event has finished")
     for block in code_blocks("freeze-sql.md", "Freezing MariaDB and MySQL") + code_blocks(*section):
         mysql_site.operator.run(block.replace("/backup", str(tmp_path)))
     assert new.sql("SELECT step FROM steps ORDER BY step") == [(1,), (2,), (3,)]
+    assert [each.sql("SELECT @@event_scheduler") for each in (old, new)] == [[("OFF",)]] * 2
 
 
 def test_transfers_follow_move_by_logical_replication(postgres_site, open_bank):
