@@ -24,7 +24,7 @@ RELEASES: Final = {
     "0.5.1": "b05feeb6",
     "0.6.8": "36d53387",
     "0.7.0": "dec0c118",
-    "0.8.0": "71e281c9",
+    "0.9.0": "efafd302",
 }
 LAST_RELEASE: Final = list(RELEASES)[-1]
 
