@@ -126,10 +126,32 @@ def test_invalid_url_is_rejected_without_side_effects(
     url: str, message: str, closed_address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(ValueError, match=message) as raised:
-        open_receiver(url.replace("HOST", closed_address))
+    for open_store in (open_receiver, aio.open_receiver):
+        with pytest.raises(ValueError, match=message) as raised:
+            open_store(url.replace("HOST", closed_address))
+        assert "s3cret" not in str(raised.value)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("package", [zkfence_receivers, aio])
+@pytest.mark.parametrize("url", ["file:new", "new.db", "redis://:s3cret@HOST", "mysql://me:s3cret@HOST/db"])
+def test_url_of_an_unexpected_store_is_rejected_without_side_effects(
+    package, url, closed_address, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ValueError, match=r"needs PostgresReceiver, but .* is for \w+Receiver") as raised:
+        package.open_receiver(url.replace("HOST", closed_address), package.PostgresReceiver)
     assert "s3cret" not in str(raised.value)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_expected_class_is_one_that_a_url_can_open(tmp_path):
+    for expect in (FileReceiver, zkfence_receivers.Receiver):
+        with open_receiver(tmp_path, expect) as store:
+            assert type(store) is FileReceiver
+    for wrong in ("FileReceiver", MemoryReceiver, aio.RedisReceiver, type("FileReceiver", (FileReceiver,), {})):
+        with pytest.raises(TypeError, match="expect must be the class of a store"):
+            open_receiver(tmp_path, wrong)
 
 
 @pytest.mark.parametrize("option", ["max_connections=2", "password_file=/run/secret", "lock_timeout=30s"])

@@ -1,23 +1,39 @@
 """A rediss:// store URL checks the name in the server's certificate, with every supported redis-py."""
 
+import asyncio
+import itertools
+
 import pytest
 import trustme
 
 from tests.tools.waiting import eventually
-from zkfence_receivers import StoreFailed, open_receiver
+from zkfence_receivers import StoreFailed, aio, open_receiver
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._server import free_ports
+
+
+def write(url, token):
+    with open_receiver(url) as store:
+        store.claim("r", Grant(token)).write(b"data")
+
+
+def write_async(url, token):
+    async def main():
+        async with aio.open_receiver(url) as store:
+            await (await store.claim("r", Grant(token))).write(b"data")
+
+    asyncio.run(main())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_cluster", [False, True])
 @pytest.mark.parametrize("name", ["127.0.0.1", "other.example"])
 def test_certificate_must_be_for_the_servers_name(tmp_path, name, is_cluster):
-    def job(token, options=""):
-        with open_receiver(f"rediss://127.0.0.1:{port}?ssl_ca_certs={ca}&cluster={is_cluster}{options}") as store:
-            store.claim("r", Grant(token)).write(b"data")
+    def job(write, options=""):
+        write(f"rediss://127.0.0.1:{port}?ssl_ca_certs={ca}&cluster={is_cluster}{options}", next(tokens))
 
+    tokens = itertools.count(1)
     authority, ca, pem = trustme.CA(), tmp_path / "ca.pem", tmp_path / "server.pem"
     authority.cert_pem.write_to_path(ca)
     authority.issue_cert(name).private_key_and_cert_chain_pem.write_to_path(pem)
@@ -30,11 +46,13 @@ def test_certificate_must_be_for_the_servers_name(tmp_path, name, is_cluster):
         if is_cluster:
             client.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
             eventually(lambda: client.cluster("INFO")["cluster_state"] == "ok", "the cluster has formed")
-        if name == "127.0.0.1":
-            job(1)
-        else:
-            with pytest.raises(StoreFailed, match="certificate"):
-                job(1)
-            assert client.dbsize() == 0
-        job(2, "&ssl_check_hostname=false")
-        job(3, "&ssl_cert_reqs=none")
+        for each in (write, write_async):
+            if name == "127.0.0.1":
+                job(each)
+            else:
+                with pytest.raises(StoreFailed, match="certificate"):
+                    job(each)
+                assert client.dbsize() == 0
+        for each in (write, write_async):
+            job(each, "&ssl_check_hostname=false")
+            job(each, "&ssl_cert_reqs=none")
