@@ -681,3 +681,33 @@ def test_invalid_endpoint_is_rejected(endpoints: str) -> None:
 def test_tls_argument_rejects_certificate_path() -> None:
     with pytest.raises(TypeError, match="cafile="):
         EtcdClient("https://etcd1", tls="ca.pem")  # type: ignore[arg-type]
+
+
+# --- max_hold ----------------------------------------------------------------------------------------------------
+
+
+def test_hung_holder_is_notified_and_gives_way(etcd: EtcdClient, zkfence_etcd: LocalEtcd) -> None:
+    lock = unique_lock(etcd, max_hold="50ms")
+    with zkfence_etcd.client() as other, lock as grant:
+        lost = grant.lost
+        with EtcdLock(other, lock.name, ttl=600).acquire(timeout=TIMEOUT) as successor:
+            assert lost.is_set()
+            with pytest.raises(LockLost, match=r"longer than max_hold \(0.05 s\)"):
+                grant.check()
+            grant.release()
+            assert [each.holder for each in lock.contenders()] == [successor.holder]
+
+
+def test_max_hold_is_part_of_the_deadline(etcd: EtcdClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    lock = unique_lock(etcd, max_hold=100, raise_if_lost=True)
+    with lock as quick:
+        assert 0 < quick.remaining() <= 100
+    with pytest.raises(LockLost, match="max_hold"), lock:
+        monkeypatch.setattr("zkfence._etcd._grant.now", lambda: now() + 100)
+    assert not quick.lost.is_set()
+
+
+@pytest.mark.parametrize("value", [0, -1, float("nan"), True, "soon"])
+def test_invalid_max_hold_is_refused(etcd: EtcdClient, value: Any) -> None:
+    with pytest.raises(ValueError, match="max_hold must be a positive number"):
+        unique_lock(etcd, max_hold=value)

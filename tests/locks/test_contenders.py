@@ -78,7 +78,7 @@ def test_held_since_is_published_for_long_held_lock(
     session = other._session
 
     def is_published() -> bool:
-        session._heartbeat.connection_changed()  # wake the heartbeat thread early
+        session._heartbeat.wake()  # wake the heartbeat thread early
         holder = lock.holder()
         return holder is not None and holder.held_since is not None
 

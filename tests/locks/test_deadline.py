@@ -144,7 +144,7 @@ def test_safety_margin_is_capped_for_long_sessions(
             left: list[float] = []
             HeldLocks.of(session).all()[0].add_loss_listener(lambda: left.append(session.remaining()))
             advance_clock(session, monkeypatch, session.remaining() - 2.0)
-            session._heartbeat.connection_changed()  # make the heartbeat thread reread the clock
+            session._heartbeat.wake()  # make the heartbeat thread reread the clock
             assert grant.lost.wait(60)
         assert left[0] <= 0.1
 

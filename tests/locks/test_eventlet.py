@@ -56,6 +56,10 @@ with lock as grant:
     assert eventlet.spawn(give_up, lock).wait() == "not free"
     clients[1].delete(grant.path)
     assert grant.lost.wait(60)
+with zkfence.FencedLock(clients[0], "a", namespace=sys.argv[2], max_hold=0.05) as grant:
+    lost = grant.lost
+    with zkfence.FencedLock(clients[1], "a", namespace=sys.argv[2]).acquire(timeout=60):
+        assert lost.is_set()
 for client in clients:
     client.stop()
 print("fine")

@@ -120,7 +120,7 @@ def test_lock_lost_error_reports_process_stall_detected_by_heartbeat(lock, monke
     with lock as grant:
         assert not lock._session.stalled()
         monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
-        lock._session._heartbeat.connection_changed()
+        lock._session._heartbeat.wake()
         assert grant.lost.wait(TIMEOUT)
         with pytest.raises(zkfence.LockLost, match="process stalled"):
             grant.check()

@@ -39,8 +39,8 @@ class Grant(GrantBase, BlockingGrant):
     def lost(self) -> Event:
         """An event that is set when the grant is known to be lost.
 
-        That happens when its node is deleted, the session expires, or the local deadline is about to pass. It is always
-        set in a forked child. The client's handler determines its type, normally `threading.Event`.
+        That happens when its node is deleted, the session expires, the local deadline is about to pass, or ``max_hold``
+        ends. It is always set in a forked child. The client's handler determines its type, normally `threading.Event`.
         """
         if os.getpid() != self._holding.session.pid:
             event = self._holding.session.client.handler.event_object()

@@ -59,7 +59,7 @@ class Grant(GrantBase):
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the node is deleted, the session expires or the local deadline is about to pass."""
+        """An event that is set when the grant is known to be lost. See `zkfence.Grant.lost`."""
         if self._lost is None:
             event = asyncio.Event()
             self._holding.add_loss_listener(lambda: self._on_loop(event.set))

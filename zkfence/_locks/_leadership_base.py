@@ -12,7 +12,7 @@ from .._logging import get_logger
 from ._grant_base import GrantBase
 
 _log: Final = get_logger()
-_GRACE_SHARE: Final = 0.1  # fraction of the session timeout that a leader gets to finish its work
+_GRACE_SHARE: Final = 0.1  # fraction of the session timeout, or of a shorter max_hold, left for finishing the work
 
 POLL_INTERVAL: Final = 0.1  # seconds between checks for a stop request, a loss or an approaching deadline
 TERM_DELAY: Final = 1.0  # seconds; avoids a busy loop if the work fails immediately
@@ -41,7 +41,7 @@ class TermBase[G: GrantBase]:
     def __init__(self, grant: G, is_told: Callable[[], bool]) -> None:  # the name is part of the public signature
         self.grant: Final = grant
         self._should_stop = is_told
-        grace = grant._holding.session.session_timeout * _GRACE_SHARE
+        grace = min(grant._holding.session.session_timeout, grant._holding.max_hold) * _GRACE_SHARE
         self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling and an early loss warning
         self._is_ended = False
 

@@ -211,7 +211,8 @@ def _deadline(grant: Any) -> dict[str, object]:
     the deadline may belong to the client's next session.
     """
     if isinstance(grant, GrantBase):
-        deadline, is_held = grant._holding.session.deadline, grant._holding.state is HoldingState.HELD
+        holding = grant._holding
+        deadline, is_held = min(holding.session.deadline, holding.ends_at), holding.state is HoldingState.HELD
     else:
-        deadline, is_held = grant._lease.ends_at, not grant._ended.is_set()
+        deadline, is_held = grant._deadline, not grant._ended.is_set()
     return {"deadline": to_micros(max(deadline, 0.0))} if is_held else {}

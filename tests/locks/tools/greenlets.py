@@ -140,6 +140,12 @@ class Steps:
             while not notified:
                 gevent.sleep(0.01)
 
+    def hung_holder_gives_way(self) -> None:
+        with FencedLock(self._zk, "hung", namespace=self._namespace, max_hold=0.05) as grant:
+            lost = grant.lost
+            with self._lock("hung", self._other).acquire(timeout=50):
+                assert lost.is_set()
+
     def heartbeat_runs_in_greenlet(self) -> None:
         session = Session.of(self._zk)
         with self._lock("long") as grant:
