@@ -1,6 +1,8 @@
 """The receiver's extra threads delay no time limit, leave nothing behind, and do not disturb the program's own."""
 
 import logging
+import subprocess
+import sys
 import threading
 from contextlib import closing, contextmanager
 from unittest import mock
@@ -166,4 +168,25 @@ def test_client_may_be_a_mock(bucket, kind):
 def test_program_may_mock_threads(bucket):
     with mock.patch("threading.Thread"):
         bucket.handle.write(b"new")
+    assert bucket.data() == b"new"
+
+
+@pytest.mark.slow
+def test_receiver_works_in_an_interpreter_pool(bucket, zkfence_moto):
+    task = f"""if True:
+        import boto3
+        from zkfence_receivers import S3Receiver, Stamp, Token
+
+        keys = dict(aws_access_key_id="local", aws_secret_access_key="local", region_name="us-east-1")
+        client = boto3.client("s3", endpoint_url={zkfence_moto.url!r}, **keys)
+        store = S3Receiver(client, {bucket.name!r}, prefix={bucket.prefix!r})
+        store.claim("r", Stamp(Token(3), "n/l")).write(b"new")
+    """
+    program = f"""if True:
+        from concurrent.futures import InterpreterPoolExecutor
+
+        with InterpreterPoolExecutor(1) as pool:
+            pool.submit(exec, {task!r}, {{}}).result()
+    """
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=TIMEOUT)
     assert bucket.data() == b"new"
