@@ -3,10 +3,9 @@
 import os
 from pathlib import Path
 
-import redis
 from celery import Celery
 
-from zkfence_receivers import RedisReceiver, StaleToken, Stamp
+from zkfence_receivers import RedisReceiver, StaleToken, Stamp, open_receiver
 
 app = Celery("tasks", broker=os.environ["REDIS_URL"])
 
@@ -14,7 +13,7 @@ app = Celery("tasks", broker=os.environ["REDIS_URL"])
 @app.task(acks_late=True, throws=(StaleToken,))  # idempotent, so it may be delivered twice
 def import_part(delegate: str, part: str, feed: str) -> None:
     """Write one part: ``import_part.delay(grant.delegate().to_json(), "toys", feed)``."""
-    with redis.Redis.from_url(os.environ["REDIS_URL"]) as client, RedisReceiver(client) as store:
+    with open_receiver(os.environ["REDIS_URL"], RedisReceiver) as store:
         catalog = store.claim("catalog", Stamp.from_json(delegate))
         with catalog.pipeline() as pipe:
             pipe.hset(catalog.key("parts"), part, Path(feed).read_bytes())

@@ -30,6 +30,6 @@ if __name__ == "__main__":
     with (
         Client(sys.argv[2]) if sys.argv[2:] else Client(host="127.0.0.1", dashboard_address="127.0.0.1:0"),
         zkfence.connect() as zk,
-        open_receiver(sys.argv[1]) as store,
+        open_receiver(sys.argv[1], S3Receiver) as store,
     ):
         publish(zk, store, dd.from_map(load_sales, range(1, 8)))

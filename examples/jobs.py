@@ -7,7 +7,7 @@ from contextlib import suppress
 import psycopg
 
 import zkfence
-from zkfence_receivers import PostgresReceiver, StaleToken
+from zkfence_receivers import PostgresReceiver, StaleToken, open_receiver
 
 OPEN = "SELECT id FROM jobs WHERE result IS NULL ORDER BY id LIMIT 1000"
 
@@ -35,7 +35,7 @@ if __name__ == "__main__":
     with (
         zkfence.exit_on_signals() as stopping,
         zkfence.connect() as zk,
-        PostgresReceiver(os.environ["DATABASE_URL"]) as store,
+        open_receiver(os.environ["DATABASE_URL"], PostgresReceiver) as store,
         psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as database,
     ):
         while not stopping.wait(1.0):

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from decimal import Decimal
 
 import zkfence
-from zkfence_receivers import PostgresReceiver
+from zkfence_receivers import PostgresReceiver, open_receiver
 
 Prices = dict[int, Decimal]
 
@@ -30,7 +30,7 @@ if __name__ == "__main__":
     with (
         zkfence.exit_on_signals(),
         zkfence.connect() as zk,
-        PostgresReceiver(os.environ["DATABASE_URL"]) as store,
+        open_receiver(os.environ["DATABASE_URL"], PostgresReceiver) as store,
     ):
         store.migrate()  # creates the marks table if it is missing
         reprice(zk, store, ten_percent_off)

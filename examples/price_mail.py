@@ -5,7 +5,7 @@ import smtplib
 from email.message import EmailMessage
 
 import zkfence
-from zkfence_receivers import Outbox, OutboxEntry, PostgresReceiver
+from zkfence_receivers import Outbox, OutboxEntry, PostgresReceiver, open_receiver
 
 
 def set_price(zk: zkfence.Client, store: PostgresReceiver, item: int, price: int) -> None:
@@ -27,7 +27,7 @@ if __name__ == "__main__":
     with (
         zkfence.exit_on_signals(interrupt=False) as stopping,  # finish sending the current email before exiting
         zkfence.connect() as zk,
-        PostgresReceiver(os.environ["DATABASE_URL"]) as store,
+        open_receiver(os.environ["DATABASE_URL"], PostgresReceiver) as store,
     ):
         set_price(zk, store, item=7, price=90)
         # Run the relay in a separate process on any number of machines. Only the leader sends.
