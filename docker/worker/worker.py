@@ -18,8 +18,8 @@ from opentelemetry.sdk.metrics import MeterProvider
 from prometheus_client import start_http_server
 
 import zkfence
-from zkfence import FencedLock, LockLost, LockTimeout, telemetry
-from zkfence_receivers import OutcomeUnknown, PostgresReceiver, Receiver, RedisReceiver, StaleToken, StoreFailed
+from zkfence import FencedLock, telemetry
+from zkfence_receivers import PostgresReceiver, Receiver, RedisReceiver, StaleToken
 
 NAME = socket.gethostname()
 SECONDS = float(os.environ.get("SECONDS", "1"))
@@ -62,7 +62,9 @@ def main() -> None:
                 add_line(lock, store, number)
             except StaleToken as refusal:
                 print(f"{lock.name}: line {number} REFUSED: {refusal}")
-            except (LockLost, LockTimeout, OutcomeUnknown, StoreFailed) as error:
+            except Exception as error:
+                if not zkfence.can_retry(error, idempotent=True):  # this line is never repeated
+                    raise
                 print(f"{lock.name}: line {number} not written: {type(error).__name__}: {error}")
 
 

@@ -3,17 +3,16 @@ import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from fastapi import FastAPI, HTTPException, Response
-from sqlalchemy import exc
+from fastapi import FastAPI, HTTPException
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import zkfence.aio
 from metrics import start_metrics
 from models import DATABASE_URL, Item, Order, url_for
-from zkfence_receivers import Outbox, OutcomeUnknown, aio
+from zkfence_receivers import Outbox, aio
 
 engine = create_async_engine(url_for("asyncpg"), pool_pre_ping=True)
-store = aio.PostgresReceiver(DATABASE_URL)
+store = aio.open_receiver(DATABASE_URL, aio.PostgresReceiver)
 
 
 @asynccontextmanager
@@ -31,12 +30,18 @@ app = FastAPI(lifespan=lifespan)
 @asynccontextmanager
 async def fenced(name: str) -> AsyncIterator[AsyncSession]:
     lock = zkfence.aio.FencedLock(app.state.zk, name, temporary=True)
-    async with (
-        lock.acquire(timeout=30) as grant,
-        AsyncSession(engine) as session,
-        store.transaction(name, grant, session),
-    ):
-        yield session
+    try:
+        async with (
+            lock.acquire(timeout=30) as grant,
+            AsyncSession(engine) as session,
+            store.transaction(name, grant, session),
+        ):
+            yield session
+    except Exception as error:
+        if not zkfence.can_retry(error, idempotent=True):  # as both endpoints are
+            raise
+        logging.warning("unavailable: %r", error)
+        raise HTTPException(503, headers={"Retry-After": "1"}) from error
 
 
 @app.put("/orders/{order_id}/items/{item_id}", status_code=204)
@@ -66,15 +71,3 @@ async def check_out(order_id: int) -> str:
             body = json.dumps({"order": order_id, "state": order.state})
             await Outbox(store).add(session, name, body.encode())
         return order.state
-
-
-@app.exception_handler(zkfence.RetryableError)
-@app.exception_handler(OutcomeUnknown)  # both endpoints are idempotent
-@app.exception_handler(OSError)  # asyncpg cannot connect
-@app.exception_handler(exc.TimeoutError)  # the pool is exhausted
-@app.exception_handler(exc.DBAPIError)
-async def unavailable(_: object, error: Exception) -> Response:
-    if getattr(error, "statement", None) and not error.connection_invalidated:
-        raise error  # the statement failed, not the connection
-    logging.warning("unavailable: %r", error)
-    return Response(status_code=503, headers={"Retry-After": "1"})

@@ -3,7 +3,7 @@ import os
 from sqlalchemy import URL, ForeignKey, create_engine, make_url
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from zkfence_receivers import PostgresReceiver
+from zkfence_receivers import PostgresReceiver, open_receiver
 
 DATABASE_URL = os.environ["DATABASE_URL"]
 
@@ -32,7 +32,7 @@ class Item(Base):
 
 if __name__ == "__main__":
     Base.metadata.create_all(create_engine(url_for("psycopg")))
-    with PostgresReceiver(DATABASE_URL) as store:
+    with open_receiver(DATABASE_URL, PostgresReceiver) as store:
         store.migrate()
         store.protect("orders", resource="order-{id}")
         store.protect("items", resource="order-{order_id}")

@@ -1,31 +1,27 @@
-"""Run the functions of docs/locks/recipes.md with real schedulers, crashes and hung holders."""
+"""Run the function of docs/locks/recipes.md with real schedulers and crashes."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
-import psycopg
 import pytest
-import redis
 
 import zkfence
-from zkfence import FencedLock, GrantReleased
-from zkfence_receivers import PostgresReceiver, RedisReceiver, StaleToken
+from zkfence import FencedLock
+from zkfence_receivers import PostgresReceiver
 
 from ..tools.pages import blocks, page_path
-from ..tools.waiting import TIMEOUT, eventually
+from ..tools.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
 RECIPES = "\n".join(block.code for block in blocks(page_path("recipes.md")) if "def " in block.code)
 # Fires a tick for each line of input. A job with the word "hang" never returns.
 SCHEDULER = """
-import sys
+import sys, threading
 from zkfence_receivers import PostgresReceiver
 
 def job(tick):
@@ -82,11 +78,6 @@ def recipes():
     return names
 
 
-@pytest.fixture
-def hold_at_most(recipes):
-    return recipes["hold_at_most"]
-
-
 def fire(scheduler, line):
     print(line, file=scheduler.stdin, flush=True)
 
@@ -139,96 +130,3 @@ def test_async_job_is_rejected_and_its_tick_is_not_stored(zk, store, recipes):
     with pytest.raises(TypeError, match="async"):
         recipes["run_once"](zk, store, "report", tick, job)
     assert recipes["run_once"](zk, store, "report", tick, print)
-
-
-def test_job_that_runs_out_of_time_is_repeated_without_counting_twice(zk, redis_server, recipes):
-    def count(tick, pipe):
-        pipe.incr("runs")
-
-    def count_and_hang(tick, pipe):
-        count(tick, pipe)
-        eventually(lambda: FencedLock(zk, "count").holder() is None, "the timer releases the lock")
-
-    with redis.Redis.from_url(f"redis://{redis_server}") as client:
-        arguments = zk, client, RedisReceiver(client), "count", datetime.fromisoformat(TICKS[0])
-        with pytest.raises(GrantReleased):
-            recipes["apply_once"](*arguments, count_and_hang, 2)
-
-        assert [recipes["apply_once"](*arguments, count, 600) for _ in range(2)] == [True, False]
-        assert client.get("runs") == b"1"
-
-
-def test_hung_holder_is_released_and_cannot_write(zk, store, hold_at_most):
-    def take_over():
-        with FencedLock(zk, "report").acquire(timeout=TIMEOUT) as successor:
-            store.claim("report", successor).write(b"new")
-
-    losses = []
-    with ThreadPoolExecutor() as pool, hold_at_most(FencedLock(zk, "report", raise_if_lost=True), 5) as grant:
-        grant.on_lost(losses.append)
-        report = store.claim("report", grant)
-
-        pool.submit(take_over).result()  # the holder hangs here
-
-        for late in grant.check, lambda: report.write(b"old"), lambda: store.claim("report", grant):
-            with pytest.raises(GrantReleased):
-                late()
-    assert (grant.lost.is_set(), losses) == (False, [])
-    with store.snapshot("report").open("rb") as file:
-        assert file.read() == b"new"
-
-
-@pytest.mark.parametrize("limit", ["1s", timedelta(seconds=1), None])
-def test_limit_that_is_not_a_number_is_rejected(zk, hold_at_most, limit):
-    with pytest.raises((TypeError, ValueError)), hold_at_most(FencedLock(zk, "report"), limit):
-        pass
-
-
-def test_holder_that_finishes_in_time_leaves_no_timer(zk, hold_at_most):
-    lock = FencedLock(zk, "report")
-    with hold_at_most(lock, 3600) as grant:
-        grant.check()
-
-    assert lock.holder() is None
-    eventually(lambda: not any(isinstance(each, threading.Timer) for each in threading.enumerate()), "the timer ends")
-
-
-def test_open_block_keeps_its_mark_after_the_release_and_commits(zk, store, postgres, hold_at_most):
-    def take_over():
-        with FencedLock(zk, "report") as successor, patient.transaction("report", successor) as connection:
-            return connection.execute("SELECT body FROM reports").fetchall()
-
-    waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
-    with (
-        PostgresReceiver(postgres, idle_timeout=120, lock_timeout=150) as patient,
-        psycopg.connect(postgres, autocommit=True) as observer,
-        ThreadPoolExecutor() as pool,
-        hold_at_most(FencedLock(zk, "report"), 5) as grant,
-    ):
-        with patient.transaction("report", grant) as connection:
-            connection.execute("CREATE TABLE reports AS SELECT 'old' AS body")
-            seen = pool.submit(take_over)
-            eventually(lambda: observer.execute(waiting).fetchall(), "the next holder waits for the mark", every=0.1)
-            assert not seen.done()
-            with pytest.raises(GrantReleased):
-                grant.check()
-
-        assert seen.result() == [("old",)]
-
-
-def test_block_that_stays_hung_is_rolled_back(zk, store, hold_at_most):
-    def take_over():
-        with FencedLock(zk, "report") as successor, store.transaction("report", successor) as connection:
-            return connection.execute("SELECT to_regclass('reports')").fetchall()
-
-    def hang(grant):
-        with store.transaction("report", grant) as connection:
-            connection.execute("CREATE TABLE reports ()")
-            assert pool.submit(take_over).result() == [(None,)]
-
-    with (
-        ThreadPoolExecutor() as pool,
-        hold_at_most(FencedLock(zk, "report"), 5) as grant,
-        pytest.raises(StaleToken),
-    ):
-        hang(grant)

@@ -18,3 +18,8 @@ def test_path_to_production_has_at_most_2700_words() -> None:
         return len(page_path(f"{name}.md").read_text(encoding="utf-8").split())
 
     assert words("setup-zookeeper") + max(words("setup-postgres"), words("setup-redis")) + words("worker") <= 2700
+
+
+def test_worker_has_at_most_35_lines() -> None:
+    *_, worker = (block.code for block in blocks(page_path("worker.md")) if block.language == "python")
+    assert len([line for line in worker.splitlines() if line]) <= 35

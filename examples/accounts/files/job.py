@@ -1,6 +1,3 @@
-DRIVER_ERRORS = ()
-
-
 def credit(store, grant, job_id, account, amount):
     folder = store.claim_folder(grant.lock_name, grant)
     balance = int(folder.read("balance") or 0)

@@ -1,7 +1,3 @@
-from psycopg import OperationalError
-from psycopg.errors import IdleInTransactionSessionTimeout
-
-DRIVER_ERRORS = (OperationalError, IdleInTransactionSessionTimeout)
 READ = "SELECT balance FROM accounts WHERE name = %s"
 FIND = "SELECT 1 FROM finished WHERE account = %s AND job = %s"
 SAVE = """INSERT INTO accounts VALUES (%s, %s)

@@ -1,6 +1,3 @@
-DRIVER_ERRORS = ()
-
-
 def credit(store, grant, job_id, account, amount):
     data = store.claim(grant.lock_name, grant)
     with data.pipeline() as pipe:  # results exist only after the block
