@@ -14,6 +14,7 @@ import shutil
 import sys
 import tarfile
 import zipfile
+from compression import zstd
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 from unittest import mock
@@ -30,11 +31,16 @@ ARCHIVES = {
     "zip": lambda file: zipfile.ZipFile(file, "w"),
     "tar": lambda file: tarfile.open(fileobj=file, mode="w"),
     "tar.gz": lambda file: tarfile.open(fileobj=file, mode="w:gz"),
+    "tar.zst": lambda file: tarfile.open(fileobj=file, mode="w:zst"),
+    "named tar": lambda file: tarfile.open("rows.tar", "w", file),
+    "zstd": lambda file: zstd.open(file, "wb"),
+    "zstd text": lambda file: zstd.open(file, "wt"),
 }
 WRITERS = ARCHIVES | {
     "bz2": lambda file: bz2.open(file, "wb"),
     "lzma": lambda file: lzma.open(file, "wb"),
     "tar stream": lambda file: tarfile.open(fileobj=file, mode="w|gz"),
+    "plain tar stream": lambda file: tarfile.open(fileobj=file, mode="w|"),
     "buffered lzma": lambda file: lzma.open(io.BufferedWriter(file), "wb"),
 }
 
@@ -95,12 +101,19 @@ def test_open_archive_is_refused_although_the_file_is_unnamed_or_closed(handle, 
 
 
 @pytest.mark.parametrize("mode", ["wb", "w+b"])
-@pytest.mark.parametrize("module", [bz2, gzip, lzma])
-def test_open_writer_is_refused_although_it_has_replaced_the_variable(handle, module, mode):
+@pytest.mark.parametrize("kind", WRITERS)
+def test_open_writer_is_refused_although_it_has_replaced_the_variable(handle, kind, mode):
     with is_refused(), handle.open(mode) as file:
-        file = module.open(file, "wb")
+        file = WRITERS[kind](file)
     discard(file)
+    with is_refused(), ExitStack() as stack:
+        parts = [WRITERS[kind](stack.enter_context(handle.open(mode)))]
+    discard(*parts)
     assert handle.read() == b"old"
+    with handle.open(mode) as file:
+        file = WRITERS[kind](file)
+        file.close()
+    assert handle.read() != b"old"
 
 
 def test_writer_classes_may_be_replaced(handle, monkeypatch):
