@@ -270,3 +270,25 @@ def test_request_racing_with_stop_fails_and_is_never_sent(
     client.start()
     client.exists("/")
     assert zk.exists(zkfence_namespace) is None
+
+
+STOPS_IN_FINALIZER = """
+import os, sys, zkfence
+
+class Locks:
+    def __del__(self, write=os.write):
+        self.zk.stop()
+        self.zk.close()
+        write(1, b"closed")
+
+locks = Locks()
+locks.zk = zkfence.connect(sys.argv[1], namespace=sys.argv[2], session_timeout=30)
+zkfence.FencedLock(locks.zk, "job").acquire().release()
+"""
+
+
+@pytest.mark.slow
+def test_client_can_be_stopped_while_the_interpreter_exits(zkfence_ensemble, zkfence_namespace):
+    command = [sys.executable, "-c", STOPS_IN_FINALIZER, zkfence_ensemble.hosts, zkfence_namespace]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert (done.stdout, done.stderr) == ("closed", "")
