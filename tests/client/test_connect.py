@@ -34,6 +34,7 @@ from .conftest import Proxy
         *("", " ", "/", "/chroot", ",", "zk://", ":2181", "zk1:", "zk1:port", "zk1:0", "zk1:65536", "zk1:-1"),
         *("::1", "[::1", "[::1]:x", "zk 1:2181", "zk1:21 81", "zk1 zk2", "zk..example", "http://zk1:2181"),
         *("user@zk1", "zk1?x", "zk1#x", "zk1/a/../b", "zk1/./a", "zk1/a\nb", "zk1/\N{GRINNING FACE}"),
+        *("zk1:2181/a,zk2:2181/a", "zk1:2181/a, zk2:2181", "zk1/a/b,zk2/a/b,zk3/a/b", "zk1/a/,zk2/a/", "zk1/,zk2/"),
     ],
 )
 def test_invalid_hosts_are_rejected(hosts: str) -> None:
@@ -48,6 +49,7 @@ def test_invalid_hosts_are_rejected(hosts: str) -> None:
         ("zk1:1,my_zk:65535", "zk1:1,my_zk:65535"),
         ("zk1:2181 , zk2:2181 ", "zk1:2181,zk2:2181"),
         ("zk1,\n  zk2,\n", "zk1,zk2"),
+        ("zk1/eu,us/shop:v2", "zk1/eu,us/shop:v2"),
         ("zk1,,zk2,/a", "zk1,zk2/a"),
         ("127.0.0.1:2181/a@b/ä\n", "127.0.0.1:2181/a@b/ä"),
         ("[::1]:2181,[fe80::1],zk/a", "[::1]:2181,[fe80::1],zk/a"),
