@@ -13,6 +13,7 @@ import pytest
 
 from tests.tools.waiting import TIMEOUT
 from zkfence_receivers import FileReceiver, Stamp, StoreBusy, StoreFailed
+from zkfence_receivers._files import _lock
 
 
 def test_close_keeps_resource_locked_until_write_ends(tmp_path, monkeypatch):
@@ -61,3 +62,21 @@ handle = FileReceiver(sys.argv[1]).claim("r", Stamp(1))
 """
     subprocess.run([sys.executable, "-c", program, tmp_path], check=True, timeout=TIMEOUT)
     assert (tmp_path / "r").read_bytes() == b"last"
+
+
+def test_signal_during_eviction_leaves_the_resource_usable_by_other_threads(tmp_path, monkeypatch):
+    def interrupt(frame, event, function):
+        if event == "c_return" and frame.f_code.co_name == "_evict_one" and function.__name__ == "acquire":
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(_lock, "MAX_OPEN", 1)
+    with FileReceiver(tmp_path, lock_timeout=0.01) as store, ThreadPoolExecutor() as pool:
+        handle = store.claim("first", Stamp(1))
+        sys.setprofile(interrupt)
+        try:
+            with pytest.raises(KeyboardInterrupt):
+                store.claim("second", Stamp(1))
+        finally:
+            sys.setprofile(None)
+        pool.submit(handle.write, b"new").result()
+        assert handle.read() == b"new"
