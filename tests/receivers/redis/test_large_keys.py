@@ -176,6 +176,20 @@ def test_large_keys_are_not_copied_even_within_undo_limit(client: redis.Redis, h
     assert "cmdstat_dump" not in client.info("commandstats")
 
 
+@pytest.mark.parametrize(("fields", "writes"), [(10, 1), (2000, 400)])
+def test_key_with_one_huge_member_is_not_copied(client, handle, fields, writes):
+    """Redis estimates a size from a few members, and where it finds them depends on their names."""
+    huge = random.Random(0).randbytes(2**19)
+    client.config_resetstat()
+    for name in "abcdef":
+        client.delete("h")
+        client.hset("h", mapping={**dict.fromkeys(range(fields), 0), name: huge})
+        with pytest.raises(StoreFailed, match="HINCRBY, ERR"):
+            run(handle, *(f"HINCRBY h {field} 1" for field in range(writes)), "HINCRBY h 0 x", "HGET h 0")
+        assert client.hget("h", "0") == b"0"
+    assert "cmdstat_dump" not in client.info("commandstats")
+
+
 @pytest.mark.parametrize(("denied", "copies"), [("-flushall", 1), ("-restore", 1), ("-dump", 0)])
 def test_key_that_many_commands_change_is_copied_once_if_that_is_permitted(backend, client, denied, copies):
     client.eval(FILL, 0, 600, FUTURE)
