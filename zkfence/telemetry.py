@@ -209,9 +209,11 @@ class _Metrics:
             _fork.notice_fork()
             now = time.time()
             longest = {"": 0.0}
+            # A healthy relay holds its lock for as long as it runs. The outbox's gauges reveal one that is stuck.
+            relays = {lock for lock, _, _ in _listeners.backlogs.copy().values()} if kind is events.Granted else ()
             for event in [each for each in self._open.copy().values() if isinstance(each, kind)]:
                 group = self._group(event.lock)
-                longest[group] = max(longest.get(group, 0.0), now - event.at)
+                longest[group] = max(longest.get(group, 0.0), 0.0 if event.lock in relays else now - event.at)
             return [metrics.Observation(seconds, self._group_attributes(group)) for group, seconds in longest.items()]
 
         return observe
