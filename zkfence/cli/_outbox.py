@@ -6,19 +6,26 @@ import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
+from functools import partial
 from typing import Annotated, Any, Final, cast
 
 import typer
 
 from zkfence_receivers import Outbox
 
+from .._config._settings import Config
+from .._locks._lock import FencedLock
 from ._options import Json
-from ._output import Output, format_duration
+from ._output import Output, fail, format_duration
 from ._stores import StoreAdapter, exit_on_error, with_store
+from ._zookeeper import with_config, zookeeper
 
 _KEYS: Final = typer.Argument(metavar="KEY...", help="Keys of failed entries, as printed by `show`.")
 Limit = Annotated[int, typer.Option("--limit", min=0, max=10_000, help="Number of failed entries to list.")]
 All = Annotated[bool, typer.Option("--all", help="Requeue all failed entries.")]
+Stopped = Annotated[
+    bool, typer.Option("--relays-stopped", help="Take the relays' lock, and also skip entries that are due.")
+]
 
 
 def show(store: StoreAdapter, limit: Limit = 20, as_json: Json = False) -> None:
@@ -58,15 +65,29 @@ def retry(store: StoreAdapter, keys: Annotated[list[str] | None, _KEYS] = None, 
     typer.echo(f"Entries requeued: {count:,}.{reminder}")
 
 
-def skip(store: StoreAdapter, keys: Annotated[list[str], _KEYS]) -> None:
+@partial(with_config, only_if="relays_stopped")
+def skip(
+    store: StoreAdapter, keys: Annotated[list[str], _KEYS], config: Config | None, relays_stopped: Stopped = False
+) -> None:
     """Give up on failed entries, so that those behind them are sent. Their rows remain, marked as skipped.
 
-    It changes nothing if a key is not a failed entry's, or if an attempt may be running or is about to start.
+    It changes nothing if a key is not a failed entry's, or if an attempt may be running or is about to start. In that
+    case, stop all relays and add --relays-stopped, which needs their ZooKeeper settings.
 
     Exit status: 0 on success, 1 if the skip is refused or fails, 2 for invalid arguments.
     """
     with _opened(store) as (box, _):
-        box.skip(*keys)
+        if config is None or not (name := box._relay_lock()):
+            box.skip(*keys)
+        else:
+            with zookeeper(config) as client:
+                if (grant := FencedLock(client, name).try_acquire()) is None:
+                    fail(
+                        f"a relay holds the lock {name!r}. Nothing was changed. Stop all relays, and repeat this. "
+                        "One that was killed keeps the lock until its session expires"
+                    )
+                with grant:
+                    box.skip(*keys, grant=grant)
     typer.echo(f"Entries skipped: {len({key.lower() for key in keys}):,}. The relay now sends those behind them.")
 
 

@@ -7,7 +7,9 @@ from dataclasses import astuple
 import pytest
 from typer.testing import CliRunner
 
+from zkfence import FencedLock, connect
 from zkfence.cli._app import app
+from zkfence.testing import MemoryZooKeeper
 from zkfence_receivers import OutcomeUnknown, ReceiverError, StaleToken, StoreBusy, _outbox_relay, _outbox_table
 
 from ..postgres.tools.bench import Grant
@@ -123,6 +125,52 @@ def test_entry_that_the_relay_has_loaded_or_is_sending_cannot_be_skipped(env):
 
     env.relay(send, token=2)
     assert (refused, env.database.count("sent IS NULL OR error IS NOT NULL")) == (keys, 0)
+
+
+def test_skip_with_a_grant_stops_a_replaced_relay_that_has_loaded_the_entry(env, monkeypatch):
+    [key] = dead_letters(env, "a")
+    change(env, key, f"due = {PAST}")
+    attempt, server = _outbox_relay.Relay._attempt, FakeServer()
+
+    def paused(*arguments):
+        monkeypatch.undo()
+        env.outbox.skip(key, grant=Grant(3))
+        return attempt(*arguments)
+
+    monkeypatch.setattr(_outbox_relay.Relay, "_attempt", paused)
+    with pytest.raises(StaleToken):
+        env.relay(server, token=2)
+    env.relay(server, token=4)
+    assert server.done == [b"secret behind"]
+
+
+def test_command_skips_due_and_interrupted_entries_once_no_relay_holds_the_lock(env):
+    with MemoryZooKeeper() as keeper, connect(keeper.hosts, session_timeout=30) as zk:
+
+        def relay(send):
+            term = FakeTerm(1)
+            with FencedLock(zk, "mail/outbox") as term.grant:
+                env.outbox.relay([term], send, tries=1)
+
+        for resource in "ab":
+            env.add(b"wrong", b"next", resource=resource)
+        relay(refuse)
+        due, crashed = (entry.key for entry in env.outbox.failed())
+        change(env, due, f"due = {PAST}")
+        change(env, crashed, "error = '[in flight] 503'")
+        command, before = ("outbox", "skip", env.database.address, due, crashed), rows(env)
+        assert "--relays-stopped" in zkfence(*command).stderr
+        command += "--relays-stopped", "--zk", keeper.hosts
+        with FencedLock(zk, "mail/outbox"):
+            assert "a relay holds the lock" in zkfence(*command).stderr
+        assert "WrongNamespace" in zkfence(*command, "--namespace", "/other").stderr
+        assert "is unknown" in zkfence(*command, "misspelt").stderr
+        assert rows(env) == before
+
+        assert zkfence(*command).exit_code == 0
+
+        relay(server := FakeServer())
+        assert (server.done, env.outbox.status().waiting) == ([b"next", b"next"], 0)
 
 
 def test_skip_does_not_report_success_if_it_lasted_until_the_retry(env, monkeypatch):
