@@ -1,21 +1,30 @@
 """Processes that share a token through delegates, stamps or endpoint calls never lose each other's changes."""
 
 import asyncio
+import copy
+import io
 import pickle
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
 import pytest
+from obstore.store import AzureStore
 
 import zkfence
 from zkfence.testing import LocalRedis, MemoryZooKeeper
 from zkfence_receivers import (
     AlreadyApplied,
     FileReceiver,
+    HttpReceiver,
     InvalidStamp,
     MemoryReceiver,
+    MySQLReceiver,
+    ObjectStoreReceiver,
+    Outbox,
     OutOfOrder,
+    PostgresReceiver,
     ReadOnlyStamp,
+    Receiver,
     ReceiverError,
     RedisReceiver,
     SqliteReceiver,
@@ -116,10 +125,36 @@ def test_delegate_of_downgraded_grant_is_read_only(grant):
             handle.write(b"")
 
 
-def test_pickling_error_suggests_delegate(grant):
-    for value in (grant, grant.stamps("r")):
-        with pytest.raises(TypeError, match=r"grant\.delegate\(\)"):
-            pickle.dumps(value)
+def test_pickling_error_suggests_delegate(grant, database, redis_store, tmp_path):
+    with FileReceiver(tmp_path / "files") as files:
+        stores = [database, redis_store, files, MemoryReceiver()]
+        handles = [each.claim("r", grant) for each in stores]
+        handles += files.claim_folder("f", grant), files.claim_dataset("d", grant)
+        handles += [asyncio.run(aio.in_threads(files).claim("r", grant))]
+        for value in (grant, grant.stamps("r"), *handles):
+            with pytest.raises(TypeError, match=r"^a (grant|handle) cannot be pickled.*grant\.delegate\(\)"):
+                pickle.dumps(value)
+        stores += PostgresReceiver("host=127.0.0.1"), aio.PostgresReceiver("host=127.0.0.1")
+        stores += MySQLReceiver("mysql://127.0.0.1/shop"), HttpReceiver("http://127.0.0.1", key=32 * "k")
+        for value in (*stores, aio.in_threads(files), Outbox(database)):
+            with pytest.raises(TypeError, match="initializer="):
+                pickle.dumps(value)
+        for value in (*stores, *handles):
+            assert (type(copy.copy(value)), vars(copy.copy(value))) == (type(value), vars(value))
+
+
+class Custom(Receiver):
+    perform = mark = None
+
+
+def test_receivers_that_their_pickler_can_handle_are_not_refused():
+    azure = AzureStore("shop", account_name="test", account_key="YQ==", endpoint="http://127.0.0.1:1")
+    assert type(pickle.loads(pickle.dumps(ObjectStoreReceiver(azure)))) is ObjectStoreReceiver
+    custom = Custom()
+    custom.codec, pickler = pickle, pickle.Pickler(buffer := io.BytesIO())
+    pickler.dispatch_table = {type(pickle): lambda module: (__import__, (module.__name__,))}  # as in cloudpickle
+    pickler.dump(custom)
+    assert pickle.loads(buffer.getvalue()).codec is pickle
 
 
 def test_unnumbered_pipeline_cannot_be_resent(redis_store):

@@ -42,8 +42,8 @@ class Folder:
     """
 
     def __init__(self, receiver: FolderReceiver, resource: str, stamps: Stamps) -> None:
+        self._stamps = stamps  # first, so that pickle reports its error, which says what to do
         self._receiver = receiver
-        self._stamps = stamps
         self.resource = resource
 
     def names(self) -> list[str]:
