@@ -4,7 +4,7 @@ import asyncio
 import copy
 import io
 import pickle
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import InterpreterPoolExecutor, ProcessPoolExecutor
 from multiprocessing import get_context
 
 import pytest
@@ -237,3 +237,14 @@ def test_async_endpoint_can_retry_and_apply_multiple_changes(calls):
             assert await handle.read() == b"two"
 
     asyncio.run(serve(aio.in_threads(Failing())))
+
+
+@pytest.mark.slow
+def test_subinterpreter_is_advised_to_use_a_delegate_and_can(grant, tmp_path):
+    with InterpreterPoolExecutor(1) as pool:
+        for call in "zkfence.connect('127.0.0.1:1')", "zkfence.etcd.EtcdClient('http://127.0.0.1:1')":
+            with pytest.raises(RuntimeError, match=r"grant\.delegate\(\)"):
+                pool.submit(exec, f"import zkfence, zkfence.etcd; {call}", {}).result()
+        task = "import zkfence_receivers as r\nwith r.FileReceiver(path) as store: store.claim('r', stamp).write(b'1')"
+        pool.submit(exec, task, {"path": str(tmp_path), "stamp": grant.delegate()}).result()
+    assert (tmp_path / "r").read_bytes() == b"1"
