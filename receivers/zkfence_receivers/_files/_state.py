@@ -11,6 +11,7 @@ from enum import Enum
 from typing import ClassVar, Final, final
 
 from ..words import Mark, MarkCorrupt, Token
+from ..words._errors import UPGRADE_ADVICE, unsupported_format
 from ._directory import FileIdentity, Source
 from ._errors import OtherForm
 from ._names import FileNames
@@ -173,9 +174,9 @@ def decode_record[R: Record](kind: type[R], raw: bytes, resource: str) -> R:
         values = json.loads(line)
         version, form = values.pop("v"), values.pop("form", _FILE)
         if type(version) is not int or version != FORMAT:
-            raise MarkCorrupt(resource, f"unsupported format {version!r}; this version reads format {FORMAT}")
+            raise unsupported_format(resource, version, FORMAT)
         if form not in _CLAIM_METHODS:
-            raise ValueError(f"unknown resource type {form!r}")
+            raise MarkCorrupt(resource, f"unknown resource type {form!r}", UPGRADE_ADVICE)
         if form != kind.form:
             raise OtherForm(resource, f"{resource!r} is a {form}, not a {kind.form}; use {_CLAIM_METHODS[form]}")
         return kind(mark=Mark.from_json(mark, resource), **values)

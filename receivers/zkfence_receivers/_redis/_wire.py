@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 from .._request import FORGOTTEN, FORGOTTEN_ADVICE, Request
 from ..words import Mark, MarkCorrupt, Mode, Stamp, StoreFailed, Token, Verdict
+from ..words._errors import unsupported_format
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +117,8 @@ def read_result(resource: str, response: object) -> CallResult:
     word = (head or b"").decode(errors="replace")
     reason = b" ".join(text for text in rest if text is not None).decode(errors="replace")
     if word == "mark-corrupt":
+        if formats := _OTHER_FORMAT.fullmatch(reason):
+            raise unsupported_format(resource, int(formats[1]), int(formats[2]))
         raise MarkCorrupt(resource, reason, *([FORGOTTEN_ADVICE] if reason == FORGOTTEN else []))
     if word == "wrong-type":
         raise StoreFailed(
@@ -140,6 +143,7 @@ def texts(response: object) -> list[bytes | None]:
 
 
 _FORMAT: Final = b"2"
+_OTHER_FORMAT: Final = re.compile(r"its format is (\d{1,9}), this library reads (\d+)")  # a reason from core.lua
 _HEAD: Final = re.compile(rb"2 ([^ ]+) (\d{1,9}) (\d{1,9}) ")
 _REST: Final = re.compile(rb" ([^ ]+) ([^ ]+) ([^ ]+) (.*)", re.DOTALL)
 
@@ -155,8 +159,8 @@ def write_mark(mark: Mark) -> bytes:
 def read_mark(resource: str, text: bytes) -> Mark:
     """Parse a stored mark. Raises `MarkCorrupt` if it is malformed or in another format version."""
     version, blank, _ = text.partition(b" ")
-    if blank and version.isdigit() and version != _FORMAT:
-        raise MarkCorrupt(resource, f"its format is {version.decode()}, this library reads {_FORMAT.decode()}")
+    if blank and version.isdigit() and len(version) < 10 and version != _FORMAT:
+        raise unsupported_format(resource, int(version), int(_FORMAT))
     head = _HEAD.match(text)
     if head is None:
         raise MarkCorrupt(resource, "it is not a mark")

@@ -15,6 +15,7 @@ from .._request import Request
 from .._reset import Reset
 from .._sql._health import columns_by_table, foreign_table
 from ..words import MAX_OP, InvalidToken, Mark, MarkCorrupt, Mode, Token, UnsafeStore, encode_component
+from ..words._errors import unsupported_format
 
 FORMAT: Final = 1
 WITNESS: Final = "zkfence_witness"
@@ -225,7 +226,7 @@ def _read_mark(resource: str, row: list[object]) -> Mark | None:
     if version is None:  # the column is NOT NULL, so the row is missing
         return None
     if version != FORMAT:
-        raise MarkCorrupt(resource, f"its format is {version!r}, but this version of zkfence supports only {FORMAT}")
+        raise unsupported_format(resource, version, FORMAT)
     try:
         marked = Token(token), None if written is None else Token(written)  # type: ignore[arg-type]  # Token validates
     except InvalidToken as error:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from ._encoding import load_object
-from ._errors import MarkCorrupt
+from ._errors import MarkCorrupt, unsupported_format
 from ._stamp import MAX_OP, Mode, Stamp
 from ._token import Token
 
@@ -65,7 +65,7 @@ class Mark:
             fields = load_object(text)
             version = fields["v"]
             if type(version) is not int or version != FORMAT:
-                raise MarkCorrupt(resource, f"its format is {version!r}, this library reads {FORMAT}")
+                raise unsupported_format(resource, version, FORMAT)
             if fields.keys() != _KEYS:
                 raise MarkCorrupt(resource, "it has missing or unexpected fields")
             written, reply, op = fields["written"], fields["reply"], fields["op"]
