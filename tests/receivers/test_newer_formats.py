@@ -7,6 +7,8 @@ import uuid
 
 import pytest
 
+from zkfence import FencedLock, NamespaceDamaged, connect
+from zkfence.testing import MemoryZooKeeper
 from zkfence_receivers import FileReceiver, MarkCorrupt, PostgresReceiver, RedisReceiver, SqliteReceiver, UnsafeStore
 from zkfence_receivers.conformance import Grant
 
@@ -72,3 +74,13 @@ def test_file_attribute_and_store(tmp_path):
     settings.write_text('{"v": 9}')
     with pytest.raises(UnsafeStore, match=UPGRADE):
         FileReceiver(tmp_path)
+
+
+@pytest.mark.parametrize("node", ["/zkfence", "/zkfence/locks/job"])
+def test_zookeeper(node):
+    with MemoryZooKeeper() as server:
+        with connect(server.hosts, session_timeout=30) as zk:
+            FencedLock(zk, "job").acquire().release()
+            zk.set(node, b'{"v":9}')
+        with connect(server.hosts, session_timeout=30) as zk, pytest.raises(NamespaceDamaged, match=UPGRADE):
+            FencedLock(zk, "job").acquire()
