@@ -334,6 +334,16 @@ def test_transaction_ended_reports_whether_block_committed(
     assert amount(direct) == (9 if end == "COMMIT" else 10)
 
 
+def test_autocommit_from_on_connect_does_not_hide_a_rollback(path: Path, direct: sqlite3.Connection) -> None:
+    with SqliteReceiver(path, on_connect=lambda connection: setattr(connection, "autocommit", True)) as store:
+        with pytest.raises(TransactionEnded), store.transaction("r", Stamp(7, op=1)) as connection:
+            connection.execute(DECREMENT)
+            connection.rollback()
+        with store.transaction("r", Stamp(8, op=1)) as connection:
+            connection.execute(DECREMENT)
+    assert amount(direct) == 9
+
+
 def test_transaction_opened_in_on_connect_is_rejected(path: Path, direct: sqlite3.Connection) -> None:
     with SqliteReceiver(path, on_connect=lambda connection: connection.execute("BEGIN")) as store:
         handle = store.claim("r", Stamp(7, op=1))
