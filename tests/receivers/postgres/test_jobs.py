@@ -354,3 +354,14 @@ def test_lost_commit_response_is_resolved_using_database_of_session(bench):
 def test_delegate_is_told_not_to_commit(bench):
     with pytest.raises(OutcomeUnknown, match="do not commit"), bench.open().transaction("r", Stamp(7)) as connection:
         connection.execute("/**/ COMMIT")
+
+
+@pytest.mark.slow
+def test_time_for_locking_free_rows_is_not_a_wait(bench):
+    store = bench.open(lock_timeout=1.5, idle_timeout=1)
+    body = "BEGIN PERFORM pg_sleep(0.01); RETURN NULL; END"
+    bench.sql(f"CREATE FUNCTION {{}}.slow() RETURNS trigger LANGUAGE plpgsql AS '{body}'")
+    bench.sql("CREATE TRIGGER slow AFTER INSERT ON {}.marks FOR EACH STATEMENT EXECUTE FUNCTION {}.slow()")
+    with store.transaction({f"r{number}": Grant(7) for number in range(160)}) as conn:
+        bench.add(conn, 1)
+    assert bench.rows == [1]
