@@ -116,3 +116,24 @@ def test_django_commits_later_writes_after_an_interrupted_change_of_autocommit(d
             raise ValueError
     orm.add(3)
     assert set(db.things) == ({1, 2, 3} if moment == "commit" else {1, 3})
+
+
+@only(Core, on=MariaDB)
+def test_pooled_connection_commits_after_an_interrupt_at_the_start_of_a_block(db, orm, monkeypatch):
+    def interrupt(connection, name, value):
+        object.__setattr__(connection, name, value)
+        if name == "commit":
+            monkeypatch.undo()
+            raise TimeLimit
+
+    orm.claim()
+    monkeypatch.setattr(pymysql.Connection, "__setattr__", interrupt)
+    with pytest.raises(TimeLimit), orm.job({"r": Grant(8)}):
+        pytest.fail("the block must not run")
+    orm.add(2)
+    orm.end("commit")
+    with orm.job({"r": Grant(9)}):
+        orm.add(3)
+    orm.add(4)
+    orm.end("commit")
+    assert set(db.things) == {1, 2, 3, 4}
