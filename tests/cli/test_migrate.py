@@ -210,6 +210,9 @@ def test_granted_role_can_work_whatever_its_name(postgres):
             Outbox(store).add(connection, "report", b"mail")
         Outbox(store).relay([], print)  # checks the relay's privileges
         assert handle.delete()
+    query = "SELECT table_name, privilege_type FROM information_schema.table_privileges WHERE grantee = %s"
+    needed = {(table, each) for table in ("marks", "data", "outbox") for each in ("SELECT", "INSERT", "UPDATE")}
+    assert set(postgres.sql(query, role)) == needed | {("data", "DELETE")}  # deleting a mark would admit stale holders
 
 
 @pytest.mark.slow
