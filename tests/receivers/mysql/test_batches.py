@@ -11,7 +11,7 @@ import sqlalchemy
 from pymysql.constants import CLIENT
 
 from tests.tools.lossy_proxy import Proxy
-from zkfence_receivers import OutcomeUnknown, RetryableError, StaleToken
+from zkfence_receivers import OutcomeUnknown, ReceiverError, RetryableError, StaleToken
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import add, mysqlclient
@@ -146,3 +146,18 @@ def test_proxy_that_refuses_batches_gets_single_statements(bench):
         with store.transaction("r", Grant(token)) as connection:
             add(connection, token)
     assert bench.numbers == [1, 2]
+
+
+def test_block_is_limited_only_by_its_longest_statement(bench):
+    def job(count, token):
+        with store.transaction({f"item-{number}": Grant(token) for number in range(count)}) as connection:
+            add(connection, token)
+
+    with bench.setting("max_allowed_packet", 128 * 1024):
+        store = bench.open()
+        for token in 1, 2:  # the first creates the marks, and the second replaces them
+            job(900, token)
+        with pytest.raises(ReceiverError, match=r"1100 resources.* max_allowed_packet is 131072") as caught:
+            job(1100, 3)
+        job(1, 4)
+    assert (bench.numbers, isinstance(caught.value, RetryableError)) == ([1, 2, 4], False)
