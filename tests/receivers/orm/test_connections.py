@@ -22,6 +22,7 @@ from zkfence_receivers import (
     ReceiverError,
     StaleToken,
     StoreFailed,
+    TransactionEnded,
     TurnHeld,
     UnverifiedStore,
 )
@@ -82,11 +83,17 @@ def test_write_after_reconnect_is_rejected(db, orm):
 
 
 @only(Django, on=Postgres)
-@pytest.mark.parametrize("form", ["composed", "bytes"])
+@pytest.mark.parametrize("form", ["composed", "bytes", "t-string"])
 def test_statement_that_is_not_a_string_is_checked_by_its_text(db, orm, open_orm, form):
     sql, other = importlib.import_module(f"{orm.session.Database.__name__}.sql"), open_orm()
 
+    if form == "t-string" and sql.__name__ == "psycopg2.sql":
+        pytest.skip("only psycopg 3 accepts t-strings")
+
     def statement(text):
+        if form == "t-string":
+            before, after = map(sql.SQL, text.split("{}"))
+            return t"{before:q}{'things':i}{after:q}"
         return text.format("things").encode() if form == "bytes" else sql.SQL(text).format(sql.Identifier("things"))
 
     with orm.job({"r": Grant(7)}):
@@ -94,6 +101,9 @@ def test_statement_that_is_not_a_string_is_checked_by_its_text(db, orm, open_orm
         orm.run(statement("UPDATE {} SET value = 1"))
     with pytest.raises(TypeError, match="not the fenced connection"), orm.job({"r": Grant(8)}):
         other.run(statement("UPDATE {} SET value = 2"))
+    with pytest.raises(TransactionEnded, match="not sent"), orm.job({"r": Grant(9)}):
+        orm.add(2)
+        orm.run(statement("COMMIT -- {}"))
     assert db.things == {1: 1}
 
 

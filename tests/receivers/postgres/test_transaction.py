@@ -16,7 +16,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from psycopg import errors
+from psycopg import errors, sql
 from psycopg.pq import TransactionStatus
 from psycopg.rows import dict_row
 
@@ -138,7 +138,13 @@ def test_savepoints_are_supported(bench: Bench) -> None:
     assert bench.rows == [1]
 
 
-@pytest.mark.parametrize("statement", [None, "COMMIT", " end;", "COMMIT AND CHAIN"])
+COMMITS = [
+    *(None, "COMMIT", " end;", "COMMIT AND CHAIN", b"COMMIT", t"COMMIT", t" {t'COMMIT':q}"),
+    *(sql.SQL("COMMIT"), sql.SQL("{} AND CHAIN").format(sql.SQL("COMMIT")), t"{sql.SQL('END'):q}"),
+]
+
+
+@pytest.mark.parametrize("statement", COMMITS)
 def test_commit_is_refused_before_it_is_sent(bench, statement):
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises(TransactionEnded, match="not sent") as caught, handle.transaction() as conn:
@@ -147,6 +153,13 @@ def test_commit_is_refused_before_it_is_sent(bench, statement):
     with handle.transaction() as conn:
         bench.add(conn, 2)
     assert (caught.value.committed, bench.rows) == (False, [2])
+
+
+def test_values_and_names_in_a_statement_are_not_taken_for_a_commit(bench):
+    word = "COMMIT"
+    with bench.open().transaction("r", Grant(7)) as conn:
+        for query in t"SELECT {word} AS {word:i}", sql.SQL("SELECT {}").format(word):
+            assert conn.execute(query).fetchall() == [(word,)]
 
 
 # Commits that reach the server, because they use a cursor or follow a comment.
