@@ -7,9 +7,9 @@ import pickle
 import signal
 
 import pytest
-from sqlalchemy import JSON, Column, ForeignKey, Integer, MetaData, Table, TypeDecorator, select
+from sqlalchemy import JSON, Column, ForeignKey, Integer, MetaData, Table, TypeDecorator, event, select
 from sqlalchemy.ext.mutable import Mutable
-from sqlalchemy.orm import DeclarativeBase, mapped_column, relationship
+from sqlalchemy.orm import DeclarativeBase, mapped_column, relationship, with_loader_criteria
 
 from zkfence import LockLost
 from zkfence_receivers import ReceiverError, StaleToken
@@ -236,3 +236,26 @@ def test_failure_to_copy_a_value_is_ignored_unless_a_signal_handler_caused_it(db
     with orm.job({"r": Grant(7)}):
         orm.get().value = 5
     assert db.things[1] == 5
+
+
+def hide_negative(run):
+    if run.is_select and not (run.is_column_load or run.is_relationship_load):
+        run.statement = run.statement.options(with_loader_criteria(Thing, Thing.value >= 0, propagate_to_loaders=False))
+
+
+@only(*SESSIONS)
+@pytest.mark.parametrize("expires", [False, True])
+def test_get_does_not_return_a_held_object_that_a_listener_now_hides(db, open_orm, expires):
+    orm = open_orm(expire_on_commit=expires)
+    orm.add(2)
+    orm.call(lambda session: event.listen(session, "do_orm_execute", hide_negative))
+    held = orm.get(1), orm.get(2)
+    orm.end("commit")
+    db.take_over("UPDATE things SET value = -1 WHERE id = 1")
+    with orm.job({"r": Grant(9)}):
+        orm.session.add(incomplete := Thing(id=3))  # get() must not flush it
+        assert (orm.get(1), orm.get(2)) == (None, held[1])
+        incomplete.value, held[1].value = 3, -2
+        orm.call(lambda session: session.flush())
+        assert orm.get(2) is held[1]  # as in a new session, which has loaded it by now
+    assert db.things == {1: -1, 2: -2, 3: 3}
