@@ -67,12 +67,12 @@ def runner(db, setup):
     else:
         store = f"MySQLReceiver({db.url()!r})"
 
-    def run(program, environment=(), port=None, **settings):
+    def run(program, environment=(), port=None, *, before_orm="", **settings):
         if setup[1] is Django:
             orm = DJANGO.format(database=db.django_settings(port), settings=settings)
         else:
             orm = SQLALCHEMY.format(url=db.engine_url("pymysql", port).render_as_string(hide_password=False))
-        source = f"{COMMON}{orm}open_store = lambda: {store}\n{textwrap.dedent(program)}"
+        source = f"{COMMON}open_store = lambda: {store}\n{textwrap.dedent(before_orm)}{orm}{textwrap.dedent(program)}"
         done = subprocess.run(
             [sys.executable, "-c", source], env=os.environ | dict(environment), capture_output=True, text=True
         )
