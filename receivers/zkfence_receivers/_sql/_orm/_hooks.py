@@ -15,7 +15,7 @@ from typing import Final
 
 from ..._shared._settings_text import boolean, variable
 from ...words import ReceiverError
-from ._interrupts import raised_by_signal_handler
+from .._interrupts import raised_by_signal_handler
 
 SWITCH: Final = "ZKFENCE_ORM_HOOKS"
 
