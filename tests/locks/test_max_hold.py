@@ -1,7 +1,9 @@
 """Tests for ``max_hold`` on the blocking ZooKeeper locks."""
 
 import gc
+import itertools
 import math
+import sys
 import threading
 import weakref
 from datetime import timedelta
@@ -12,6 +14,8 @@ import pytest
 import zkfence
 from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, FencedLocks, FencedReadLock, FencedSemaphore, Leadership, LockLost
+from zkfence._core._release import leave, leave_all
+from zkfence._session import _driver
 from zkfence._session._holding import Holding, lose
 from zkfence._session._session import Session
 from zkfence_receivers import MemoryReceiver, StaleToken
@@ -201,3 +205,40 @@ def test_invalid_limit_is_refused(zk, value):
             create(zk, "a", max_hold=value)
     with pytest.raises(ValueError, match="max_hold must be a positive number"):
         FencedLocks(zk, ["a"], max_hold=value)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("steps", [leave, lambda attempt, session: leave_all([attempt], session)], ids=["one", "batch"])
+@pytest.mark.parametrize("is_verified", [True, False])
+def test_release_and_limit_can_delete_the_node_concurrently(limited, zk, monkeypatch, steps, is_verified):
+    """A holder that reacts to the loss releases during the heartbeat's deletion. Either may finish at any point."""
+    session = Session.of(zk)
+    monkeypatch.setattr(session, "is_awaited", lambda path: True)
+    for point in itertools.count():
+        with limited(HOUR) as grant:
+            attempt, events, paths = grant._holding.granted.attempt, itertools.count(), set()
+            if not is_verified:
+                monkeypatch.setattr(session, "is_unbroken", lambda seal: False)
+                attempt.connection = None
+
+            def trace(frame, event, argument, attempt=attempt, events=events, point=point):
+                if "_core" in frame.f_code.co_filename and next(events) == point:
+                    _driver.leave_now(session, [attempt])
+                return trace
+
+            def send(session, batch, *rest, paths=paths, send=_driver.send):
+                paths.update(step.path for each in batch.operations for step in getattr(each, "operations", [each]))
+                return send(session, batch, *rest)
+
+            previous = sys.gettrace()
+            with monkeypatch.context() as patch, _driver.Driver(session, None) as driver:
+                patch.setattr(_driver, "send", send)
+                sys.settrace(trace)
+                try:
+                    driver.run(steps(attempt, session))
+                finally:
+                    sys.settrace(previous)
+            assert paths <= {grant.path, attempt.counter}
+            assert not zk.exists(grant.path)
+        if next(events) <= point:
+            break

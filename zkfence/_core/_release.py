@@ -137,14 +137,16 @@ def remove_marker(attempt: Attempt) -> Steps[None]:
 
 
 def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
-    """Delete all of the attempt's nodes. Raises `SessionLost` if the session expires, which removes them anyway."""
+    """Delete all of the attempt's nodes. Raises `SessionLost` if the session expires, which removes them anyway.
+
+    A release and the end of ``max_hold`` can run this at the same time. The one that finishes first clears the attempt,
+    so the fields that `Attempt.clear_node` resets are read only once.
+    """
     yield from remove_marker(attempt)
-    if attempt.state is AttemptState.QUEUED and attempt.session_id == session.session_id:
+    if path := _queued_path(attempt, session):
         is_own = attempt.owns_path(session)
-        leaving = _past_holder(attempt) if is_own and session.is_awaited(attempt.path) else None
-        yield from ensure_deleted(
-            attempt.path, attempt.czxid, is_own=is_own, write=_watermark(attempt), leaving=leaving
-        )
+        leaving = _past_holder(attempt, path) if is_own and session.is_awaited(path) else None
+        yield from ensure_deleted(path, attempt.czxid, is_own=is_own, write=_watermark(attempt), leaving=leaving)
     if attempt.state is AttemptState.CREATING or attempt.lost_creates:
         for created in (yield from find_own_nodes(attempt, session)):
             yield from ensure_deleted(created.path, created.stat.czxid)
@@ -156,11 +158,11 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
 
     When many waiters are cancelled or time out together, deleting their nodes one by one would delay the queue.
     """
-    queued = [each for each in attempts if each.state is AttemptState.QUEUED and each.session_id == session.session_id]
-    unverified = [each for each in queued if not each.owns_path(session)]
-    stats = yield from read_many([Exists(each.path) for each in unverified])
-    gone = {id(each) for each, stat in zip(unverified, stats, strict=True) if _is_gone(stat, each.czxid)}
-    to_delete = [(each, each.path) for each in queued if id(each) not in gone]
+    queued = [(each, path) for each in attempts if (path := _queued_path(each, session))]
+    unverified = [(each, path) for each, path in queued if not each.owns_path(session)]
+    stats = yield from read_many([Exists(path) for _, path in unverified])
+    gone = {id(each) for (each, _), stat in zip(unverified, stats, strict=True) if _is_gone(stat, each.czxid)}
+    to_delete = [(each, path) for each, path in queued if id(each) not in gone]
     unconfirmed: defaultdict[tuple[str, Set[str]], dict[str, Attempt]] = defaultdict(dict)
     for each in attempts:
         if each.state is AttemptState.CREATING or each.lost_creates:
@@ -186,6 +188,11 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
         _mark_deleted(each)
 
 
+def _queued_path(attempt: Attempt, session: SessionView) -> str:
+    """Return the path of the attempt's node in this session, or an empty string if none is known."""
+    return attempt.path if attempt.state is AttemptState.QUEUED and attempt.session_id == session.session_id else ""
+
+
 def _mark_deleted(attempt: Attempt) -> None:
     attempt.clear_node()
     attempt.lost_creates = False
@@ -195,16 +202,13 @@ def _deletion(path: str, write: SetData | None) -> Delete | Multi:
     return Delete(path) if write is None else Multi((Delete(path), write))
 
 
-def _past_holder(attempt: Attempt) -> PastHolder | None:
+def _past_holder(attempt: Attempt, path: str) -> PastHolder | None:
     """Return the attempt as a `PastHolder`, or ``None`` if it has not held the lock exclusively."""
-    if attempt.cached is not None and attempt.kind.is_exclusive:
-        return PastHolder(attempt.path, attempt.czxid, attempt.cached.namespace.id)
+    if (cached := attempt.cached) is not None and attempt.kind.is_exclusive:
+        return PastHolder(path, attempt.czxid, cached.namespace.id)
     return None
 
 
 def _watermark(attempt: Attempt) -> SetData | None:
-    return (
-        None
-        if attempt.watermark is None
-        else SetData(attempt.counter, dump_watermark(attempt.watermark, attempt.czxid))
-    )
+    watermark = attempt.watermark
+    return None if watermark is None else SetData(attempt.counter, dump_watermark(watermark, attempt.czxid))
