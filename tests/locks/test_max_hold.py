@@ -18,6 +18,7 @@ from zkfence._core._release import leave, leave_all
 from zkfence._session import _driver
 from zkfence._session._holding import Holding, lose
 from zkfence._session._session import Session
+from zkfence.testing import MemoryZooKeeper
 from zkfence_receivers import MemoryReceiver, StaleToken
 
 HOUR = 3600
@@ -89,9 +90,15 @@ def test_limit_of_a_released_grant_has_no_effect(limited, lock, zk, zkfence_name
     assert not lost.is_set()
 
 
-def test_shorter_limit_does_not_wait_for_an_earlier_longer_one(limited, zk, zkfence_namespace):
-    with FencedLock(zk, "b", namespace=zkfence_namespace, max_hold=HOUR) as long, limited(0.01) as short:
-        assert short.lost.wait(TIMEOUT)
+def test_short_limit_does_not_wait_for_the_next_heartbeat():
+    with (
+        MemoryZooKeeper() as server,
+        zkfence.connect(server.hosts, session_timeout=HOUR) as zk,
+        FencedLock(zk, "long", max_hold=HOUR) as long,
+    ):
+        for _ in range(3):  # only a client's first grants wake the heartbeat anyway
+            with FencedLock(zk, "short", max_hold=0.05) as short:
+                assert short.lost.wait(TIMEOUT)
         long.check()
 
 
@@ -118,11 +125,16 @@ def test_lock_is_not_freed_while_another_thread_is_notifying_the_holder(limited,
 
 
 def test_lock_whose_lease_expired_is_freed_if_the_session_survives(limited, other, zk, skip_ahead):
-    with limited(8) as grant:
+    session = Session.of(zk)
+    with limited(HOUR) as grant:
         lose([grant._holding], Holding.lease_expired)
+        skip_ahead(HOUR / 2)  # long enough for an idle heartbeat to exit
+        skipped_to = session.now()
+        session.wake_heartbeat()
+        eventually(lambda: session._heartbeat._expected_at > skipped_to, "the heartbeat has read the clock")
         assert other.try_acquire() is None
-        skip_ahead(8)
-        Session.of(zk).wake_heartbeat()
+        skip_ahead(HOUR / 2)
+        session.wake_heartbeat()
         other.acquire(timeout=TIMEOUT).release()
 
 
@@ -217,12 +229,13 @@ def test_release_and_limit_can_delete_the_node_concurrently(limited, zk, monkeyp
     for point in itertools.count():
         with limited(HOUR) as grant:
             attempt, events, paths = grant._holding.granted.attempt, itertools.count(), set()
+            grant._holding.drop()
             if not is_verified:
                 monkeypatch.setattr(session, "is_unbroken", lambda seal: False)
                 attempt.connection = None
 
             def trace(frame, event, argument, attempt=attempt, events=events, point=point):
-                if "_core" in frame.f_code.co_filename and next(events) == point:
+                if frame.f_code.co_filename.endswith(("_release.py", "_attempt.py")) and next(events) == point:
                     _driver.leave_now(session, [attempt])
                 return trace
 
