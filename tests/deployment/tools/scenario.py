@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import subprocess
@@ -16,7 +17,7 @@ from typer.testing import CliRunner
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence.cli._app import app
-from zkfence_receivers import StaleToken, open_receiver
+from zkfence_receivers import StaleToken, aio, open_receiver
 from zkfence_receivers.testing._server import free_ports
 
 from .servers import SECRET
@@ -57,6 +58,7 @@ def run_failover_scenario(deployment, monkeypatch):
         _quickstart(zk, gateway, b"4")
         with zkfence.FencedLock(zk, "report-7") as grant:
             assert store.claim("report-7", grant).read() == b"1234"
+            assert asyncio.run(_read_async(url, grant)) == b"1234"
         _administer(deployment, zk, store, "after")
 
 
@@ -66,6 +68,11 @@ def _quickstart(zk, store, line):
         report = store.claim("report-7", grant)
         report.write((report.read() or b"") + line)
         return grant.stamp("report-7")
+
+
+async def _read_async(url, grant):
+    async with aio.open_receiver(url) as store:
+        return await (await store.claim("report-7", grant)).read()
 
 
 def _administer(deployment, zk, store, name):
