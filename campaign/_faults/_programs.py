@@ -11,7 +11,7 @@ from typing import Final
 
 from .._breakpoint import Breakpoint
 from .._environment import SESSION_TIMEOUT, Environment
-from .._programs import UNFENCED, program_of
+from .._programs import LIMITED, UNFENCED, program_of
 from .._programs._journal import Journal
 
 _TIMEOUT: Final = 60.0  # seconds; longer than any outage
@@ -30,7 +30,7 @@ def _overtake(env: Environment, program: str) -> None:
     if stopped is None:
         return
     worker = env.program_workers.processes[stopped.worker]
-    if program != UNFENCED:  # the unfenced program is disconnected from ZooKeeper instead
+    if program not in {UNFENCED, LIMITED}:  # they are disconnected from ZooKeeper, or reach max_hold, instead
         worker.pause()
     env.wait_for(Journal(env.folder, program).expect_success(above=int(stopped.detail)), _TIMEOUT)
     # Depending on the random delay, the worker may or may not have detected the lost lock when it continues.

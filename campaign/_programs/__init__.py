@@ -35,6 +35,9 @@ UNFENCED: Final = "run"
 Its writes are unfenced, so it is safe only if `zkfence run` can terminate the command in time.
 """
 
+LIMITED: Final = "stream"
+"""The program whose lock has a ``max_hold``. Its holder hangs with a live session, so only that frees the lock."""
+
 
 def workers_of(program: str) -> list[str]:
     return [f"{program}-{number}" for number in range(2)]

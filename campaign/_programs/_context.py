@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import redis
 from redis.backoff import NoBackoff
@@ -44,9 +45,9 @@ class Context:
         Breakpoint(Path(self.options.folder), self.program).reach(self.worker, str(int(token)), on_stop)
 
     @contextmanager
-    def lock(self) -> Iterator[zkfence.FencedLock]:
+    def lock(self, **options: Any) -> Iterator[zkfence.FencedLock]:
         with self.options.connect() as client:
-            yield zkfence.FencedLock(client, self.program)
+            yield zkfence.FencedLock(client, self.program, **options)
 
     def files(self) -> FileReceiver:
         """Return a file receiver with a short retention, so that old versions are removed during the run."""

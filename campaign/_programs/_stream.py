@@ -21,5 +21,5 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
                 context.slow_work(token)
                 new.write(f"{name} {token}\n")
 
-    with context.lock() as lock, context.files() as store:
+    with context.lock(max_hold=3.0) as lock, context.files() as store:
         yield job
