@@ -198,6 +198,14 @@ def test_limits_need_no_threads_and_end_with_the_release(limited, zk, zkfence_na
     eventually(lambda: gc.collect() is None or not any(each() for each in holdings), "the locks are forgotten")
 
 
+def test_dropped_grant_is_freed_at_its_limit(limited, other, zk, skip_ahead):
+    with pytest.warns(ResourceWarning, match="until its max_hold ends"):
+        limited(HOUR).acquire()
+    skip_ahead(HOUR)
+    Session.of(zk).wake_heartbeat()
+    other.acquire(timeout=TIMEOUT).release()
+
+
 def test_closing_the_client_ends_the_heartbeat_despite_a_limit(limited, zk):
     with limited(HOUR):
         zk.stop()
