@@ -26,6 +26,7 @@ from ._connections_async import DatabaseArg, connections_of
 from ._drivers import is_lost, status_of
 from ._executor_async import BorrowedConnection, drive
 from ._orm_connection_async import JoinedConnection
+from ._outbox import OutboxBackend
 from ._protocol import PostgresProtocol
 from ._schema import Tables
 from ._send_async import run_to_completion
@@ -154,6 +155,9 @@ class PostgresReceiver(Receiver):
     async def _inspect_store(self, report: StoreReport) -> None:
         await self._run(self._protocol.check())
         await self._run(_health.inspect(self._protocol, report))
+
+    def _outbox_backend(self, relay: str) -> OutboxBackend:
+        return OutboxBackend(self._protocol, relay, self._run, self._connections)
 
     async def _check_health(self) -> None:
         for steps in _health.trials(self._protocol):

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import copy
-import threading
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
 
 from .._health import StoreReport
-from .._shared._threads import join_thread
 from ..words import ReceiverError, UnverifiedStore
 from ._open import open_url
 from ._parse import StoreUrl
-
-_OLD_BACKLOG: Final = 600  # seconds, as in alerts.yml
-_OUTBOX_TIMEOUT: Final = 2.0  # seconds
+lazy from .._outbox._health import backlog_warnings  # imports asyncio, which would slow down every command
 
 
 def check_url(url: StoreUrl) -> StoreReport:
@@ -41,33 +36,13 @@ def check_url(url: StoreUrl) -> StoreReport:
             if not report.problems:  # which would explain the error
                 report.unknown.append(f"the store could not be fully described: {error}")
         if url.kind in ("postgres", "mysql", "sqlite") and not report.problems:
-            report.warnings += _outbox_warnings(receiver)
+            report.warnings += backlog_warnings(receiver)
         with suppress(ReceiverError):  # the note is only informational, and the user may lack the permission
             if not report.problems and receiver._has_no_marks() and not receiver._floors():
                 report.facts["marks"] = "none: the store is new, or was emptied or restored without them"
     if report.durability == "asserted":
         report.unknown.append("the durability settings were not checked, because durability is asserted")
     return report
-
-
-def _outbox_warnings(receiver: Any) -> list[str]:
-    """Return warnings about the backlog. A thread reads it, because a locked table must not fail a readiness probe."""
-    from .._outbox import Outbox  # imports asyncio, which would slow down every command
-    from .._outbox_table import DEAD
-
-    table, found = Outbox(receiver)._table, []
-
-    def run() -> None:
-        with suppress(ReceiverError):  # the account may not read the outbox, or an old schema has none
-            if count := table.count(DEAD):
-                found.append(f"has dead letters ({count:,}), which block the later entries of their resources")
-            if (age := table.oldest_age()) > _OLD_BACKLOG:
-                found.append(f"has an entry that has waited for {age // 60:,.0f} minutes")
-
-    (thread := threading.Thread(target=run, name="zkfence-outbox", daemon=True)).start()
-    join_thread(thread, _OUTBOX_TIMEOUT)
-    texts = [f"could not be read within {_OUTBOX_TIMEOUT:g} s"] if thread.is_alive() else found
-    return [f"the outbox {text}. See `zkfence docs stuck-outbox`" for text in texts]
 
 
 @contextmanager

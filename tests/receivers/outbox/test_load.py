@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from zkfence_receivers import OutboxEntry, StaleToken, _outbox_relay
+from zkfence_receivers import OutboxEntry, StaleToken
+from zkfence_receivers._outbox import _relay
 
 from ..postgres.tools.bench import Grant
 from .test_outbox import FakeServer, FakeTerm, OutboxEnv, env
@@ -33,7 +34,7 @@ class Clock:
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(_outbox_relay, "time", clock)
+    monkeypatch.setattr(_relay, "time", clock)
     return clock
 
 

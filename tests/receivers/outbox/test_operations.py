@@ -10,7 +10,8 @@ from typer.testing import CliRunner
 from zkfence import FencedLock, connect
 from zkfence.cli._app import app
 from zkfence.testing import MemoryZooKeeper
-from zkfence_receivers import OutcomeUnknown, ReceiverError, StaleToken, StoreBusy, _outbox_relay, _outbox_table
+from zkfence_receivers import OutcomeUnknown, ReceiverError, StaleToken, StoreBusy
+from zkfence_receivers._outbox import _relay, _table
 
 from ..postgres.tools.bench import Grant
 from .test_outbox import FakeServer, FakeTerm, env
@@ -130,14 +131,14 @@ def test_entry_that_the_relay_has_loaded_or_is_sending_cannot_be_skipped(env):
 def test_skip_with_a_grant_stops_a_replaced_relay_that_has_loaded_the_entry(env, monkeypatch):
     [key] = dead_letters(env, "a")
     change(env, key, f"due = {PAST}")
-    attempt, server = _outbox_relay.Relay._attempt, FakeServer()
+    attempt, server = _relay.Relay._attempt, FakeServer()
 
     def paused(*arguments):
         monkeypatch.undo()
         env.outbox.skip(key, grant=Grant(3))
         return attempt(*arguments)
 
-    monkeypatch.setattr(_outbox_relay.Relay, "_attempt", paused)
+    monkeypatch.setattr(_relay.Relay, "_attempt", paused)
     with pytest.raises(StaleToken):
         env.relay(server, token=2)
     env.relay(server, token=4)
@@ -177,7 +178,7 @@ def test_skip_does_not_report_success_if_it_lasted_until_the_retry(env, monkeypa
     dead, later = dead_letters(env, "a", "b")
     change(env, later, f"due = {FUTURE}")
     times = iter(2 * [0, 10**12])
-    monkeypatch.setattr(_outbox_table, "time", type("Clock", (), {"monotonic": lambda: next(times)}))
+    monkeypatch.setattr(_table, "time", type("Clock", (), {"monotonic": lambda: next(times)}))
     env.outbox.skip(dead)
     with pytest.raises(ReceiverError, match="may still send it"):
         env.outbox.skip(later)
@@ -185,7 +186,7 @@ def test_skip_does_not_report_success_if_it_lasted_until_the_retry(env, monkeypa
 
 def test_failure_that_is_recorded_twice_does_not_undo_a_skip(env, monkeypatch):
     env.add(b"poison", b"behind")
-    commit, server = _outbox_relay.Relay._commit, FakeServer()
+    commit, server = _relay.Relay._commit, FakeServer()
 
     def lose_response(relay, updates):
         commit(relay, updates)
@@ -197,7 +198,7 @@ def test_failure_that_is_recorded_twice_does_not_undo_a_skip(env, monkeypatch):
         def lasts(self, seconds=0.0):
             return not server.done
 
-    monkeypatch.setattr(_outbox_relay.Relay, "_commit", lose_response)
+    monkeypatch.setattr(_relay.Relay, "_commit", lose_response)
     env.outbox.relay([Term(1)], lambda each: (refuse if each.body == b"poison" else server)(each), tries=1)
     assert (server.done, env.database.count("error = '[skipped] ConnectionError(''no route'')'")) == ([b"behind"], 1)
 
