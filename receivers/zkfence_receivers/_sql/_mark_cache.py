@@ -6,10 +6,10 @@ import threading
 from collections import OrderedDict
 from typing import Final
 
-from ._request import Request
-from ._shared._fork import notice_fork, register_fork_hook
-from .words import Mark, Verdict, admit
-from .words._stamp import is_numbered
+from .._request import Request
+from .._shared._fork import notice_fork, register_fork_hook
+from ..words import Mark, Verdict, admit
+from ..words._stamp import is_numbered
 
 _MAX_ENTRIES: Final = 1024
 
