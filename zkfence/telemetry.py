@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from zkfence_receivers._shared import _fork, _listeners
+from zkfence_receivers._shared import _fork, _gauges, _listeners
 
 from . import _errors, _logging, events
 from ._session import _session
@@ -174,7 +174,7 @@ class _Metrics:
             ("dead_letters", "{entry}", "Outbox entries that are no longer retried"),
         ):
             meter.create_observable_gauge(f"zkfence.outbox.{name}", [partial(self._backlog, name)], unit, what)
-        _listeners.gauge_readers.add(self)
+        _gauges.readers.add(self)
 
     def track(self, event: events.Event) -> None:
         """Update the gauges before the event is queued, because a full queue drops events. Must not block."""
@@ -210,7 +210,7 @@ class _Metrics:
             now = time.time()
             longest = {"": 0.0}
             # A healthy relay holds its lock for as long as it runs. The outbox's gauges reveal one that is stuck.
-            relays = {lock for lock, _, _ in _listeners.backlogs.copy().values()} if kind is events.Granted else ()
+            relays = {lock for lock, _, _ in _gauges.backlogs.copy().values()} if kind is events.Granted else ()
             for event in [each for each in self._open.copy().values() if isinstance(each, kind)]:
                 group = self._group(event.lock)
                 longest[group] = max(longest.get(group, 0.0), 0.0 if event.lock in relays else now - event.at)
@@ -227,7 +227,7 @@ class _Metrics:
 
     def _backlog(self, name: str, _: metrics.CallbackOptions) -> Iterable[metrics.Observation]:
         _fork.notice_fork()
-        for lock, expiry, gauges in _listeners.backlogs.copy().values():
+        for lock, expiry, gauges in _gauges.backlogs.copy().values():
             if time.monotonic() < expiry and not self._stopped:
                 yield metrics.Observation(gauges[name], {"zkfence.lock": lock})
 
@@ -238,7 +238,7 @@ class _Metrics:
         """
         self._stopped = True
         self._open.clear()
-        _listeners.gauge_readers.discard(self)
+        _gauges.readers.discard(self)
 
 
 class _Spans:
