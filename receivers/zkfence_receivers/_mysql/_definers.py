@@ -21,10 +21,10 @@ import pymysql
 from pymysql.constants import ER
 
 from ..words import StoreFailed
-from ._connections import MySQLSession
 from ._errors import DEFINER, code_of
 from ._maintenance import escaped
 from ._routines import CALL_GUARD
+from ._session import MySQLSession
 from ._settings import text_of
 from ._tables import ENSURE_ROW, TABLE
 

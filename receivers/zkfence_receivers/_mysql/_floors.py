@@ -19,11 +19,12 @@ from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import REJECTIONS
 from ..words import Action, Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed, Token
 from . import _tables
-from ._connections import MySQLSession, MySQLSessionPool
+from ._connections import MySQLSessionPool
 from ._errors import MIGRATE_ROUTINES, code_of, is_lock_timeout
 from ._maintenance import run_with_short_waits
 from ._protected_tables import admin_session
 from ._routines import FIRST_ERROR
+from ._session import MySQLSession
 from ._settings import MySQLSettings
 
 _SQLSTATE: Final = REJECTIONS["stale-token"].sqlstate

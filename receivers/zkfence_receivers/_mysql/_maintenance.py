@@ -8,8 +8,8 @@ from typing import Final
 import pymysql
 from pymysql.cursors import Cursor
 
-from ._connections import MySQLSession
 from ._errors import is_lock_timeout, is_retryable
+from ._session import MySQLSession
 
 # How long each attempt waits for its lock, in units of lock_timeout / 15. By default, that unit is one second.
 _WAITS: Final = (1, 1, 1, 2, 3)

@@ -18,10 +18,10 @@ from pymysql.constants import ER
 from .._sql._health import columns_by_table, foreign_table
 from ..words import StoreFailed
 from . import _floors, _routines, _tables
-from ._connections import MySQLSession
 from ._definers import DENIED, explain, is_definer, lacking_for_routines
 from ._errors import LOCK_WAIT_TIMEOUT, MIGRATE_ROUTINES, code_of
 from ._maintenance import escaped, run_with_short_waits
+from ._session import MySQLSession
 from ._settings import text_of
 
 STATEMENTS: Final = (*_floors.STATEMENTS, *_routines.STATEMENTS)

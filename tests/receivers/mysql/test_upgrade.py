@@ -15,7 +15,7 @@ from tests.cli.tools.receiver_command import run as run_command
 from tests.compat.tools.baselines import environment_for, sources_of
 from tests.tools.waiting import eventually
 from zkfence_receivers import MySQLReceiver, StaleToken, StoreFailed
-from zkfence_receivers._mysql._connections import MySQLSession
+from zkfence_receivers._mysql._session import MySQLSession
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.conformance._grant import stamp
 
