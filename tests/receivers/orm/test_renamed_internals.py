@@ -28,8 +28,8 @@ def renamed(tmp_path):
         for path in list(tmp_path.rglob("*.py")):
             if name in (text := path.read_text("utf-8")):
                 path.unlink()  # writing through the link would change the installed library
-                # Keep the names of modules, and of the asyncio method that psycopg 3.2 calls as ev.wait().
-                path.write_text(re.sub(rf"(?<!from \.)(?<!\bev\.)\b{name}\b", f"{name}_2", text), "utf-8")
+                # Keep the names of modules.
+                path.write_text(re.sub(rf"(?<!from \.)\b{name}\b", f"{name}_2", text), "utf-8")
         return {"PYTHONPATH": os.pathsep.join([str(tmp_path), *filter(None, [os.environ.get("PYTHONPATH")])])}
 
     return renamed
