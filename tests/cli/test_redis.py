@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -205,3 +207,29 @@ def test_password_is_never_printed(server: LocalRedis, client: redis.Redis, url:
     assert masked("unix:///tmp/socket") == "unix:///tmp/socket"
     for odd in ("redis://u:pa?ss@h", "redis://u:pa/ss@h", "redis://h/0?password=a@b", "pass"):
         assert masked(odd) in ("redis://…", "…")
+
+
+WITH_OLDER_REDIS_PY = """
+import sys, pytest, redis
+redis.__version__, redis.VERSION = "8.1.0", (8, 1, 0)
+from typer.testing import CliRunner
+from zkfence.cli._app import app
+from zkfence_receivers import aio, open_receiver
+
+url, other_store = sys.argv[1:]
+advice = "cannot use redis-py 8.1.0: pip install 'redis>=8.2'"
+for opener in (open_receiver, aio.open_receiver):
+    with pytest.raises(ImportError, match=advice):
+        opener(url)
+for command in ("get r --store", "receiver check", "receiver redis deploy"):
+    result = CliRunner().invoke(app, [*command.split(), url])
+    assert isinstance(result.exception, SystemExit) and advice in result.output, (command, result, result.output)
+with open_receiver(other_store) as store:
+    assert store.mark("r") is None
+"""
+
+
+@pytest.mark.slow
+def test_older_redis_py_is_refused_only_for_redis_stores(url, tmp_path):
+    command = [sys.executable, "-c", WITH_OLDER_REDIS_PY, f"{url}?client_name=worker", tmp_path]
+    subprocess.run(command, check=True)

@@ -5,10 +5,9 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
-from functools import partial
 from typing import Any, cast
 
-from redis import ConnectionPool, Redis
+from redis import Redis
 from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, RedisCluster
 from redis.connection import SSLConnection, parse_url
@@ -17,7 +16,7 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from .._redis._errors import explain
-from ._redis import ClientSettings, connecting, tls_options
+from ._redis import ClientSettings, connecting
 
 
 def open_client(settings: ClientSettings, clients: ExitStack) -> Redis | RedisCluster:
@@ -27,12 +26,8 @@ def open_client(settings: ClientSettings, clients: ExitStack) -> Redis | RedisCl
     if not settings.cluster:
         return clients.enter_context(Redis.from_url(settings.url, **settings.arguments))
     others = [ClusterNode(*host) for host in settings.hosts[1:]]
-    # redis-py 5 does not pass ssl_check_hostname on to a cluster's nodes.
-    pool = partial(ConnectionPool, **tls_options(settings.arguments))
     with connecting():
-        return clients.enter_context(
-            RedisCluster.from_url(settings.url, startup_nodes=others, connection_pool_class=pool, **settings.arguments)
-        )
+        return clients.enter_context(RedisCluster.from_url(settings.url, startup_nodes=others, **settings.arguments))
 
 
 def _master(service: str, settings: ClientSettings, clients: ExitStack) -> Redis:

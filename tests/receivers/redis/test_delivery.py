@@ -339,7 +339,7 @@ def test_user_without_scripting_permission_is_rejected(server: LocalRedis, direc
 @pytest.mark.parametrize("left", [("PING",), ("HELLO", 3), ("GET", "nothing")])
 def test_unread_response_on_pooled_connection_is_discarded(server: LocalRedis, left: tuple[str | int, ...]) -> None:
     """A signal handler that raises can leave a response unread. redis-py does not check for that under RESP3."""
-    with server.client(protocol=3, retry=Retry(NoBackoff(), 1)) as client:  # redis-py 5 does not retry by default
+    with server.client(protocol=3, retry=Retry(NoBackoff(), 1)) as client:
         handle = RedisReceiver(client).claim("r", stamp(7))
         pool = client.connection_pool
         changes: list[Callable[[], object]] = [lambda: handle.write(b"new"), handle.read, handle.delete, handle.read]

@@ -22,7 +22,7 @@ from zkfence_receivers import ReceiverError, RedisReceiver, Stamp, StoreFailed, 
 from zkfence_receivers._redis import _durability
 from zkfence_receivers.testing import LocalRedis
 
-from .tools.hanging import LONG_TIMEOUT, set_socket_timeout
+from .tools.hanging import LONG_TIMEOUT
 
 STAMP = Stamp(Token(7), "n/l", "guid-a", op=1)
 SAFE = {
@@ -333,7 +333,7 @@ def test_health_check_reconnect_verifies_new_server(server: LocalRedis) -> None:
             store.claim("r", STAMP)
             connection = moving.connection_pool.get_connection()
             connection.port, connection.next_health_check = other.port, -1
-            set_socket_timeout(connection, 0.1)  # applies only until the connection is reopened
+            connection.update_current_socket_timeout(0.1)  # applies only until the connection is reopened
             moving.connection_pool.release(connection)
             server.pause()
             try:

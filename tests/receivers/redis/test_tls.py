@@ -1,4 +1,4 @@
-"""A rediss:// store URL checks the name in the server's certificate, with every supported redis-py."""
+"""A rediss:// store URL checks the name in the server's certificate."""
 
 import asyncio
 import itertools
