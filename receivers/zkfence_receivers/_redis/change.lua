@@ -62,7 +62,9 @@ local function precheck(change, keys)
   if redis.acl_check_cmd then -- raises for unknown commands and, since Redis 8.6.2, for a wrong number of arguments
     for number, command in ipairs(change.commands) do
       local valid, permitted = pcall(redis.acl_check_cmd, unpack(command))
-      local read_back = read_back_of(command)
+      local previous = change.commands[number - 1]
+      local is_checked = previous and previous[1] == command[1] and previous[2] == command[2] -- same name and key
+      local read_back = not is_checked and read_back_of(command)
       if not valid and message_of(permitted):find('Wrong number of args') then
         return number, 'ERR wrong number of arguments for this command'
       elseif not valid then
