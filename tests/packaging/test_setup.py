@@ -79,7 +79,7 @@ def test_only_the_last_level_installs_tools_of_the_second_tier(machine: Path, le
 
 def test_installed_packages_are_not_requested(machine: Path) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
-    _program(machine / "bin" / "redis-server", "echo 'Redis server v=6.2.0 sha=00000000:0 malloc=libc bits=64'")
+    _program(machine / "bin" / "redis-server", "echo 'Redis server v=7.0.0 sha=00000000:0 malloc=libc bits=64'")
     _program(machine / "bin" / "java", """echo 'openjdk version "11.0.2" 2019-01-15' >&2""")
 
     ran = _set_up(machine)
@@ -99,7 +99,7 @@ def test_broken_java_is_reported_missing(machine: Path) -> None:
     ("path", "version", "variable"),
     [
         ("bin/java", 'java version "1.8.0_292"', "JAVA_HOME"),
-        ("bin/redis-server", "Redis server v=6.0.16 sha=00000000:0 bits=64", "ZKFENCE_REDIS_SERVER"),
+        ("bin/redis-server", "Redis server v=6.2.14 sha=00000000:0 bits=64", "ZKFENCE_REDIS_SERVER"),
         ("bin/etcd", "etcd Version: 3.3.25", "ZKFENCE_ETCD"),
         ("usr/lib/postgresql/12/bin/postgres", "postgres (PostgreSQL) 12.22", "ZKFENCE_POSTGRES_BIN"),
         ("usr/share/java/zookeeper.jar", "", "ZOOKEEPER_HOME"),

@@ -28,6 +28,12 @@ def replies_early(info: Info) -> bool:
     return not version(info) or (info.get("aof_enabled") != "0" and (is_threaded_redis(info) or is_new_valkey(info)))
 
 
+def is_before_redis_7(info: Info) -> bool:
+    """A compatible server has a version field of its own, and reports an arbitrary ``redis_version``."""
+    fields = {name for name in info if name.endswith("_version")} - {"gcc_version"}
+    return fields == {"redis_version"} and () < version(info) < (7,)
+
+
 def is_threaded_redis(info: Info) -> bool:
     return version(info) >= _EARLY_REPLIES_SINCE and info.get("io_threads_active") == "1"
 

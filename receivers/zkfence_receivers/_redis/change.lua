@@ -90,8 +90,8 @@ local function distinct_values(items, map)
 end
 
 -- Returns the keys and written keys of each command that may have to be undone. Without a plan, every argument that
--- names a key is treated as written. Servers before Redis 7 ignore the plan: they cannot check permissions in advance,
--- so any command can fail.
+-- names a key is treated as written. A compatible server that lacks acl_check_cmd ignores the plan: it cannot check
+-- permissions in advance, so any command can fail.
 local function uses_of(change, keys)
   local planned, logged, uses = change.undo_keys and redis.acl_check_cmd, {}, {}
   for _, key in ipairs(planned and distinct_values(change.undo_keys, keys) or keys) do

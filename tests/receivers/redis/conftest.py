@@ -24,6 +24,5 @@ def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
     kind, _, how = request.param.partition(", ")
     with LocalRedis(executable=valkey() if kind == "valkey" else None) as server:
         with server.client() as client:
-            known = client.info()["redis_version"][:2] != "6."  # Redis 6.2 has no function commands to deny
-            client.execute_command("ACL", "SETUSER", "scripts", *WITHOUT_FUNCTIONS[: None if known else -2])
+            client.execute_command("ACL", "SETUSER", "scripts", *WITHOUT_FUNCTIONS)
         yield Backend(server, "scripts" if how == "script" else "default")

@@ -178,7 +178,7 @@ def test_any_master_fails_the_check_of_a_cluster(executable):
 @pytest.mark.parametrize(
     ("field", "affected", "others"),
     [
-        ("redis_version", "7.0.0 7.4.7 8.0.2 8.4.4", "6.2.6 8.6.0 8.10.0 10.0.0"),
+        ("redis_version", "7.0.0 7.4.7 8.0.2 8.4.4", "8.6.0 8.10.0 10.0.0"),
         ("valkey_version", "7.2.14 8.0.9 8.1.9 9.0.5 9.1.0 9.2.0-rc1", "7.2.15 8.0.11 8.1.10 9.0.6 9.0.12"),
     ],
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -291,6 +292,39 @@ def test_unsafe_setting_is_detected_without_config_permission(server: LocalRedis
 def test_eviction_policy_of_a_compatible_server_must_be_known_to_be_safe(policy, evicts) -> None:
     with pytest.raises(UnsafeStore, match=policy) if evicts else nullcontext():
         _durability.check_eviction("r", {"maxmemory_policy": policy} if policy else {})
+
+
+def report_version(monkeypatch, fields):
+    """Replace the version fields in the server's responses to INFO."""
+
+    def read_response(*arguments, **options):
+        response = read(*arguments, **options)
+        return re.sub(rb"redis_version:\S+", fields, response) if isinstance(response, bytes) else response
+
+    read = redis.Connection.read_response
+    monkeypatch.setattr(redis.Connection, "read_response", read_response)
+
+
+@pytest.mark.parametrize("durability", ["verify", "asserted"])
+def test_redis_6_is_refused_but_stays_readable(client, monkeypatch, durability):
+    RedisReceiver(client).claim("r", STAMP).write(b"data")
+    store = RedisReceiver(client, durability=durability)
+    report_version(monkeypatch, b"redis_version:6.2.14")
+    for attempt in (store.check, lambda: store.claim("r", replace(STAMP, token=Token(8)))):
+        with pytest.raises(UnsafeStore, match=r"6\.2\.14, and zkfence needs Redis 7.*move-redis`$"):
+            attempt()
+    assert (store.mark("r").token, store.snapshot("r").open("rb").read()) == (7, b"data")
+    monkeypatch.undo()
+    store.claim("r", replace(STAMP, token=Token(8))).write(b"upgraded")
+
+
+@pytest.mark.parametrize(
+    "fields", [b"redis_version:10.0.0", b"", b"redis_version:hidden", b"redis_version:6.2.6\r\nupstash_version:1.12.3"]
+)
+def test_newer_hidden_or_compatible_version_is_accepted(client, monkeypatch, fields):
+    report_version(monkeypatch, fields)
+    RedisReceiver(client).claim("r", STAMP).write(b"data")
+    assert client.get("zkfence:{r}:data") == b"data"
 
 
 def test_managed_service_without_config_needs_asserted_durability() -> None:

@@ -39,5 +39,5 @@ class NamedUsersRedis(LocalRedis):
 
 def skip_if_fixed(client):
     """Skip the test on the versions that ignore the default user when they replay the append-only file."""
-    if not (7, 0) <= tuple(map(int, client.info()["redis_version"].split(".")[:2])) < (8, 6):
+    if tuple(map(int, client.info()["redis_version"].split(".")[:2])) >= (8, 6):
         pytest.skip("this version replays its append-only file without checking permissions")
