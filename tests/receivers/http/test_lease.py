@@ -77,7 +77,10 @@ def test_write_after_lease_loss_is_rejected_even_without_newer_claim(
 
 
 @pytest.mark.parametrize(
-    ("method", "path"), sorted(route for route in routes_of(gateway(MemoryReceiver(), key=False)) if route[0] != "GET")
+    ("method", "path"),  # publishing copies committed data, and needs no lock
+    sorted(
+        each for each in routes_of(gateway(MemoryReceiver(), key=False)) if each[0] != "GET" and each[1] != "/publish"
+    ),
 )
 def test_every_route_that_changes_something_validates_the_lease(method: str, path: str) -> None:
     store, holds = MemoryReceiver(), False

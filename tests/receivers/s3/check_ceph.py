@@ -1,12 +1,14 @@
 """S3Receiver on real Ceph servers. Only `make test-ceph` runs this file."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import pytest
 
+from zkfence_receivers import UnsafeStore
 from zkfence_receivers.conformance._checks import _claims
 
 from .test_ceph import TestBuckets  # noqa: F401  # runs with the fixtures below
+from .test_publish import TestCopies, check_that_aborts_are_ordered, other, site  # noqa: F401
 from .tools.bucket import Bucket
 from .tools.harness import DurableHarness, Slow
 from .tools.servers import LocalCeph
@@ -37,6 +39,16 @@ def bucket(server):
 
 def test_debian_suite_still_has_the_documented_release(server, release):
     assert (server.folder / "version").read_text().startswith(f"ceph version {release}.2.")
+
+
+def test_abort_and_completion_of_an_upload_are_ordered(site):  # noqa: F811
+    check_that_aborts_are_ordered(site)
+
+
+def test_publishing_is_refused_before_ceph_20(bucket, release):
+    """Ceph 18.2 orders aborts, but looks like Ceph 16, which does not."""
+    with pytest.raises(UnsafeStore, match="cannot publish safely") if release < 20 else nullcontext():
+        bucket.receiver(publish=True).check()
 
 
 class TestConformance(Slow):

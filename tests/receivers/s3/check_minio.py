@@ -10,6 +10,7 @@ from tests.tools.nginx import LocalNginx
 from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore
 
 from .test_minio import TestCluster, TestOneDrive  # noqa: F401  # they run with the fixtures below
+from .test_publish import TestCopies, check_that_aborts_are_ordered, other, site  # noqa: F401
 from .tools.bucket import Bucket, stamp
 from .tools.harness import DurableHarness, Slow
 from .tools.servers import LocalMinio, connect
@@ -44,6 +45,10 @@ class TestConformance(Slow):
     def harness(self, server):
         with closing(DurableHarness(server)) as harness:
             yield harness
+
+
+def test_abort_and_completion_of_an_upload_are_ordered(site):  # noqa: F811
+    check_that_aborts_are_ordered(site)
 
 
 def nginx_before(server, rule):

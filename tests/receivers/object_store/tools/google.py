@@ -39,6 +39,7 @@ class FakeGcs(ThreadingHTTPServer):
         self.is_public = False
         self.cache: dict[str, tuple[bytes, int]] = {}
         self.cache_control: dict[str, str] = {}
+        self.attributes: dict[str, dict[str, str]] = {}
         self.generation = 1000
         self.lock = threading.Lock()
         self.interceptor: Interceptor = lambda request: None
@@ -69,6 +70,11 @@ class Request(BaseHTTPRequestHandler):
                 self.server.generation += 1
                 self.server.objects[self.key] = data, self.server.generation
                 self.server.cache_control[self.key] = self.headers.get("Cache-Control", "")
+                self.server.attributes[self.key] = {
+                    name: value
+                    for name, value in self.headers.items()
+                    if name.lower().startswith(("x-goog-meta-", "content-type", "content-encoding"))
+                }
             self.respond(200, generation=self.server.generation)
         return None
 
@@ -129,6 +135,9 @@ class Request(BaseHTTPRequestHandler):
         self.send_header("Content-Length", str(len(data)))
         if part:
             self.send_header("Content-Range", part)
+        if generation and self.command != "PUT":
+            for name, value in self.server.attributes.get(self.key, {}).items():
+                self.send_header(name, value)
         self.send_header("ETag", ETAG)
         self.send_header("Last-Modified", DATE)
         self.send_header("x-goog-generation", str(generation))
