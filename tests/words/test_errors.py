@@ -35,6 +35,7 @@ def examples() -> list[ZkfenceError]:
         receivers.AlreadyApplied("report-7", STAMP),
         receivers.MarkCorrupt("report-7", "why"),
         receivers.OutcomeUnknown("report-7", STAMP, "timeout"),
+        receivers.NotPublished("report-7", STAMP, "the copy may be outdated"),
         zkfence.LockTimeout("reports/7", 5.0),
         zkfence.LockLost("reports/7", "session over"),
         zkfence.NamespaceDamaged("/zkfence/epoch", "why"),
