@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 from .._environment import Environment
 from . import _clocks, _ensemble, _links, _programs, _stores, _workers
 
-Fault: TypeAlias = Callable[[Environment, random.Random], Iterator[None]]
+type Fault = Callable[[Environment, random.Random], Iterator[None]]
 
 
 class Lane(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 
@@ -12,8 +12,8 @@ from zkfence_receivers import Token
 
 from .conftest import Demo, StartDemo
 
-JsonObject: TypeAlias = "dict[str, Any]"
-Acts: TypeAlias = "dict[str, JsonObject]"
+type JsonObject = dict[str, Any]
+type Acts = dict[str, JsonObject]
 
 A1, A2, B1 = "A1: 40 crates arrived", "A2: 25 crates arrived", "B1: 15 crates left"
 BROKEN_STORE = Path(__file__).with_name("tools") / "broken_store"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import ssl
 from os import PathLike, fspath
-from typing import NoReturn, TypeAlias
+from typing import NoReturn
 
 from zkfence_receivers._shared._paths import local_path
 
-File: TypeAlias = str | PathLike[str]
+type File = str | PathLike[str]
 
 
 def tls_context(

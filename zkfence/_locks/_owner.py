@@ -19,7 +19,7 @@ import threading
 from contextlib import suppress
 from contextvars import ContextVar
 from operator import call
-from typing import Final, TypeAlias
+from typing import Final
 from weakref import WeakSet, ref
 
 SHARED_THREAD: Final = (
@@ -27,7 +27,7 @@ SHARED_THREAD: Final = (
     "timeout= to wait for it; on an event loop, use zkfence.aio"
 )
 
-_References: TypeAlias = tuple[ref[object], ...]
+type _References = tuple[ref[object], ...]
 
 # The holds that this context has acquired, as (recent, older). The references are weak, because a release may run in
 # another context, which cannot remove the hold from this variable. Each acquisition removes the dead references from

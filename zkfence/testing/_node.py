@@ -6,12 +6,12 @@ import contextlib
 import socket
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from zkfence_receivers.testing._process import ProcessState, ServerProcess
 from zkfence_receivers.testing._server import LOOPBACK
 
-Role: TypeAlias = Literal["leader", "follower", "standalone"]
+type Role = Literal["leader", "follower", "standalone"]
 _ROLES: Final[dict[str, Role]] = {"leader": "leader", "follower": "follower", "standalone": "standalone"}
 _PROBE_TIMEOUT: Final = 1.0
 

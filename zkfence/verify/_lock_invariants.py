@@ -6,7 +6,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from operator import attrgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from zkfence_receivers.words import Token
 
@@ -15,7 +15,7 @@ from ._zookeeper_log import NEVER, LoggedNode, Nodes
 
 GUARDED: Final = frozenset({"check", "stamp"})  # these calls fail once the grant is known to be lost or released
 
-Grants: TypeAlias = dict[str, dict[int, Operation]]
+type Grants = dict[str, dict[int, Operation]]
 """The acquisition that each token comes from, by lock."""
 
 

@@ -6,14 +6,14 @@ from dataclasses import dataclass
 from enum import StrEnum
 from sys import intern
 from types import NoneType
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 from zkfence_receivers.words import MAX_TOKEN
 
 FOREVER: Final = 2**63  # the completion time, in microseconds, of an operation whose outcome is unknown
 NOTHING: Final = "-"  # the value of a resource without data
 
-Outcome: TypeAlias = Literal["ok", "fail", "info"]
+type Outcome = Literal["ok", "fail", "info"]
 """An operation's outcome, as in Jepsen: applied, definitely not applied, or unknown (it may still be applied)."""
 
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from .._request import FORGOTTEN, FORGOTTEN_ADVICE, Request
 from ..words import Mark, MarkCorrupt, Mode, Stamp, StoreFailed, Token, Verdict
@@ -28,7 +28,7 @@ class CommandBatch:
 
 # Protocol logic is written as generators that yield commands and receive responses, so that threads and asyncio can
 # share it. `Connections` performs the I/O.
-Responses: TypeAlias = list[object]  # includes error responses, as exceptions
+type Responses = list[object]  # includes error responses, as exceptions
 type Steps[T] = Generator[CommandBatch, Responses, T]
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from datetime import timedelta
 from numbers import Real
-from typing import Final, TypeAlias
+from typing import Final
 
-Duration: TypeAlias = float | str | timedelta
+type Duration = float | str | timedelta
 
 _UNITS: Final = {"w": 604800, "d": 86400, "h": 3600, "m": 60, "s": 1, "ms": 0.001}
 _WITH_UNITS: Final = re.compile("".join(rf"(?:(\d+(?:\.\d*)?|\.\d+) *{unit} *)?" for unit in _UNITS))

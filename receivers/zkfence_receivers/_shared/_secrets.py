@@ -8,12 +8,12 @@ import os
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from ._enums import plain
 from ._settings_text import check_text, trimmed, variable
 
-Secret: TypeAlias = Callable[[], str]  # returns the current value; raises ValueError
+type Secret = Callable[[], str]  # returns the current value; raises ValueError
 
 _log: Final = logging.getLogger("zkfence.secrets")
 _MAX_SIZE: Final = 2**20  # bytes

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Callable, Generator
-from typing import Any, TypeAlias
+from typing import Any
 
 from zkfence.verify import History, Nodes, Operation
 from zkfence.verify._recorded_receivers import value_of
@@ -19,7 +19,7 @@ from zkfence_receivers.words import Stamps
 LOCK = "0f3c9a1e/a"
 COUNTER = "/zkfence/locks/a/1"
 
-Steps: TypeAlias = Generator[None, None, Any]
+type Steps = Generator[None, None, Any]
 
 
 class Simulation:

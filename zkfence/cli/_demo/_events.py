@@ -8,13 +8,13 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from zkfence_receivers import Token
 
 from ._store import StoreKind
 
-Lines: TypeAlias = tuple[str, ...]
+type Lines = tuple[str, ...]
 """The lines of a report, to which each worker appends."""
 
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from rich.box import ASCII2, SIMPLE_HEAD
 from rich.console import Console, RenderableType
@@ -54,7 +54,7 @@ class Lane(StrEnum):
     STORE = "bright_blue"
 
 
-Cells: TypeAlias = Mapping[Lane, Text]
+type Cells = Mapping[Lane, Text]
 
 
 class Timeline(Reporter):
