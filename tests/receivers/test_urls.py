@@ -33,7 +33,7 @@ def secret_file(tmp_path: Path) -> Path:
 
 @pytest.mark.parametrize("kind", _RECEIVERS)
 def test_every_keyword_argument_has_url_option(kind: str) -> None:
-    parameters = inspect.signature(getattr(zkfence_receivers, _RECEIVERS[kind])).parameters.values()
+    parameters = inspect.signature(getattr(zkfence_receivers, _RECEIVERS[kind][0])).parameters.values()
     keywords = {each.name for each in parameters if each.kind is each.KEYWORD_ONLY and each.name[0] != "_"}
     exceptions = {"s3": {"prefix"}, "objects": {"prefix"}, "gateway": {"key", "tls"}, "sqlite": {"on_connect"}}
     assert keywords - set(_OPTIONS[kind].split()) == exceptions.get(kind, set())

@@ -22,7 +22,8 @@ leave the servers running. A test that shuts a server down should start a dedica
 If a server is not installed, the test fails with installation instructions. Set ``ZKFENCE_SKIP_MISSING=1`` to skip
 such tests instead.
 
-Every pytest run loads this module, so expensive imports are deferred until a fixture is used.
+Every pytest run loads this module, so expensive imports are deferred until a fixture is used. They cannot be ``lazy``,
+because pytest reads every attribute of a plugin.
 """
 
 from __future__ import annotations

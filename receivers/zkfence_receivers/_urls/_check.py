@@ -13,7 +13,9 @@ from .._health import StoreReport
 from ..words import ReceiverError, UnverifiedStore
 from ._open import open_url
 from ._parse import StoreUrl
+lazy from .._files import _health as files
 lazy from .._outbox._health import backlog_warnings  # imports asyncio, which would slow down every command
+lazy from .._sqlite import _database, _health
 
 
 def check_url(url: StoreUrl) -> StoreReport:
@@ -64,13 +66,8 @@ def _stand_in_if_new(url: StoreUrl) -> Iterator[StoreUrl]:
 
 def _directory_if_new(kind: str, path: Path) -> Path | None:
     if kind == "file":
-        from .._files import _health as files
-
         return path if files.is_new(path) else None
-    if kind == "sqlite":
-        from .._sqlite import _database, _health
-
-        if _health.is_new(path):
-            _database.DatabaseFile(path, 0).check_location()
-            return path.resolve().parent
+    if kind == "sqlite" and _health.is_new(path):
+        _database.DatabaseFile(path, 0).check_location()
+        return path.resolve().parent
     return None

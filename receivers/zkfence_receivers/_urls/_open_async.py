@@ -11,6 +11,10 @@ from .._receiver_async import Receiver, ThreadedReceiver, in_threads
 from .._shared._secrets import Renewable
 from ._open import check_kind, open_url
 from ._parse import StoreUrl
+lazy from .._postgres._receiver_async import PostgresReceiver
+lazy from .._redis._receiver_async import RedisReceiver
+lazy from ._redis import client_settings
+lazy from ._redis_client_async import open_async_client
 
 
 @overload
@@ -48,17 +52,11 @@ def open_receiver(url: str | os.PathLike[str], expect: type[Receiver | _blocking
 
 
 def _open_postgres(url: StoreUrl) -> Receiver:
-    from .._postgres._receiver_async import PostgresReceiver
-
     database: Any = Renewable(url.current_address) if url.password else url.address
     return PostgresReceiver(database, **url.options)
 
 
 def _open_redis(url: StoreUrl) -> Receiver:
-    from .._redis._receiver_async import RedisReceiver
-    from ._redis import client_settings
-    from ._redis_client_async import open_async_client
-
     options, clients = dict(url.options), AsyncExitStack()
     client = open_async_client(client_settings(url.address, url.password, options), clients)
     receiver = RedisReceiver(client, **options)
