@@ -3,8 +3,6 @@
 See docs/internals/campaign.md for the method and the output format.
 """
 
-from __future__ import annotations
-
 import fcntl
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Test environment for `campaign.bounds`: ZooKeeper servers, proxies and lock holder processes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A cross-process breakpoint that stops a worker between its read and its write, to provoke a stale write."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

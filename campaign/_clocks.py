@@ -1,7 +1,5 @@
 """Per-process wall clock offsets, for simulating clock skew without changing the system clock."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Setup and teardown of a campaign's ZooKeeper servers, stores, proxies and workers."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Checks that run after the last fault: worker recovery, leaked nodes and the final state of the stores."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

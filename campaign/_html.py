@@ -1,7 +1,5 @@
 """The self-contained HTML report of a campaign."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from io import StringIO
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Statistics computed from a campaign's history."""
 
-from __future__ import annotations
-
 import statistics
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict

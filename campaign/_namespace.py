@@ -1,7 +1,5 @@
 """Private mount and network namespaces that isolate the campaign from the host. Requires root on Linux."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

@@ -1,7 +1,5 @@
 """The fault injector, called a nemesis as in Jepsen. It runs several faults concurrently."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterable, Sequence

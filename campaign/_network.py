@@ -1,7 +1,5 @@
 """Packet loss in the campaign's private network namespace, using nftables."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

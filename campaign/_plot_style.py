@@ -3,8 +3,6 @@
 The colours are from the Okabe-Ito palette, which is colour-blind safe.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import plotly.graph_objects as go

@@ -1,7 +1,5 @@
 """Plot of recovery times, grouped by kind of fault."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from html import escape
 from typing import Final

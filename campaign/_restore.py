@@ -1,7 +1,5 @@
 """Restoring ZooKeeper from an older backup while keeping tokens increasing."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Final

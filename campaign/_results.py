@@ -1,7 +1,5 @@
 """Campaign results, shared by the console output, the JSON file and the HTML report."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence

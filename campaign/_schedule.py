@@ -1,7 +1,5 @@
 """Deterministic ordering of faults from a seed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Vertically stacked plots with a shared x axis, so that zooming applies to all rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime

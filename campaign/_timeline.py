@@ -1,7 +1,5 @@
 """Timeline plot of a run, showing faults, grant rates and stale writes."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Worker configuration: server addresses, stores with their locks, and the stop signal."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Starting and restarting the campaign's worker processes."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys

@@ -3,8 +3,6 @@
 Run it with ``python -m campaign.bounds``. See docs/internals/campaign.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

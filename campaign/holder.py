@@ -4,8 +4,6 @@ Prints ``holding`` after acquiring the lock. After losing it, prints the time of
 the last successful check (``calls``), both as a timestamp and in seconds after the lease deadline.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

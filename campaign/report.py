@@ -3,8 +3,6 @@
 ``python -m campaign.report FOLDER`` regenerates the report from a saved run.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

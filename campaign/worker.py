@@ -3,8 +3,6 @@
 The worker is unaware of the injected faults. It continues after errors until it is stopped.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -4,8 +4,6 @@ It works on a copy of the tree. One run of the first tier records which tests ex
 processes. Each mutant then runs only those tests, until one fails. `make mutants` covers ``zkfence/_core`` instead.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import hashlib

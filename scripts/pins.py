@@ -3,8 +3,6 @@
 The project's own dependencies and extras are always included. The "via" comments tell which package needs which.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

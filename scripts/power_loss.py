@@ -9,8 +9,6 @@ the end.
 Requires Linux, root, redis-server, mkfs.ext4 and losetup. Exits with 0 if only the control stores lost data.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import functools

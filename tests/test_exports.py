@@ -1,8 +1,7 @@
 """Tests for the packages' public exports and optional imports."""
 
-from __future__ import annotations
-
 import importlib
+import inspect
 import json
 import pickle
 import re
@@ -14,6 +13,8 @@ from types import FunctionType
 from unittest.mock import Mock
 
 import pytest
+
+from zkfence_receivers._shared import _exports
 
 PACKAGES = [
     "zkfence",
@@ -57,8 +58,20 @@ def test_public_name_has_public_module(package: str, name: str) -> None:
     assert value.__module__ in PACKAGES
     assert getattr(importlib.import_module(value.__module__), name) is value
     assert pickle.loads(pickle.dumps(value)) is value
-    if isinstance(value, type):
-        typing.get_type_hints(value)  # annotations must resolve in the public module
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_annotations_resolve(package):
+    module = importlib.import_module(package)
+    values = [getattr(module, name) for name in module.__all__]
+    for kind in [each for each in values if isinstance(each, type)]:
+        members = [inspect.getattr_static(kind, name) for name in dir(kind) if name == "__init__" or name[0] != "_"]
+        values += [getattr(each, "fget", getattr(each, "__func__", each)) for each in members]
+    for value in values:
+        if isinstance(value, typing.TypeAliasType):
+            assert value.__value__
+        elif isinstance(value, type | FunctionType) and value.__module__.startswith("zkfence"):
+            typing.get_type_hints(value)
 
 
 def test_traceback_shows_public_module() -> None:
@@ -137,6 +150,11 @@ for package, names in listed:
 @pytest.mark.parametrize("missing", [*DRIVERS, "urllib3 botocore", "uvicorn"])
 def test_dir_lists_exactly_the_importable_names_without_importing_drivers(missing):
     subprocess.run([sys.executable, "-c", WITHOUT_DRIVERS, *missing.split()], check=True)
+
+
+def test_dir_omits_the_names_of_a_redis_py_that_is_too_old(monkeypatch):
+    monkeypatch.setattr(_exports, "version", lambda name: "5.3.1")
+    assert {"RedisReceiver", "PostgresReceiver"} & set(dir(sys.modules["zkfence_receivers"])) == {"PostgresReceiver"}
 
 
 def test_dir_accepts_a_mocked_driver(monkeypatch):

@@ -4,8 +4,6 @@ Functions with the same name are compared without types, docstrings and async sy
 intended differences. To change one, run ``python -m tests.test_twins`` and review the change to that file.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from difflib import unified_diff

@@ -1,7 +1,5 @@
 """Tests for the timing helpers in tests/tools/waiting.py."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """`Pending`, a coroutine that can be either awaited or used in ``async with``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The clock used for all deadlines."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

@@ -1,7 +1,5 @@
 """`zkfence.aio.connect`, which starts a client without blocking the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The public description of a lock holder or waiter."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from zkfence_receivers._shared._escapes import escaped

@@ -3,8 +3,6 @@
 Requires the ``http`` extra.
 """
 
-from __future__ import annotations
-
 try:
     import urllib3 as _  # noqa: F401
 except ImportError as error:

@@ -3,8 +3,6 @@
 This module re-exports `zkfence_receivers.events`.
 """
 
-from __future__ import annotations
-
 from zkfence_receivers.events import (
     Event,
     GaveUp,

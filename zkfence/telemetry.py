@@ -3,8 +3,6 @@
 See ``zkfence docs monitoring`` for the list of metrics and the Prometheus setup.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

@@ -4,8 +4,6 @@ Each fault is a generator. It injects the fault, yields once the workers are abl
 original state. Long faults end early when the campaign finishes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple

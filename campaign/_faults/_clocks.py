@@ -1,7 +1,5 @@
 """Clock faults, which temporarily set wall clocks one hour forward or back."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator
 

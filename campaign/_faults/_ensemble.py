@@ -1,7 +1,5 @@
 """Faults that target the ZooKeeper servers."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Network faults between workers and ZooKeeper. Each affects one group of workers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Faults that target the workers running the application workloads."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

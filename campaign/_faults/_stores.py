@@ -1,7 +1,5 @@
 """Faults that target the stores."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Faults that target the worker processes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Each program module ``_NAME`` defines a context manager ``jobs(context)``, which yields a function that runs one job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Worker process for an application workload: ``python -m campaign._programs OPTIONS NAME``."""
 
-from __future__ import annotations
-
 import random
 import sys
 import time

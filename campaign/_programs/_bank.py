@@ -3,8 +3,6 @@
 A transfer moves money between the program's own account and a random other one, and adds a posting to each.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Mapping, Sequence

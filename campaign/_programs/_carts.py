@@ -1,7 +1,5 @@
 """Workload with one temporary lock per shopping cart, stored in Redis."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Workload that republishes a two-file dataset with one more entry, while old versions are cleaned up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

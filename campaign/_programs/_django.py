@@ -1,7 +1,5 @@
 """Django workload whose database router sends one model through a second, unfenced connection."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

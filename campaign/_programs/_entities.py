@@ -1,7 +1,5 @@
 """Shared workload with one temporary lock per entity. It retires marks continuously and replays old stamps."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Log of a workload's attempts and observed outcomes, written independently of the library under test."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The entries that the workloads actually stored, read directly through the database drivers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import groupby

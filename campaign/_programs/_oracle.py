@@ -1,7 +1,5 @@
 """Test oracle that compares the outcomes observed by a workload with the contents of its store."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

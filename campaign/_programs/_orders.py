@@ -1,7 +1,5 @@
 """Workload with one temporary lock per order in PostgreSQL. Extra workers run earlier releases of zkfence."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Workload in which a holder and its process pool make identical changes, which must not be deduplicated."""
 
-from __future__ import annotations
-
 import multiprocessing
 import random
 from collections.abc import Callable, Iterator

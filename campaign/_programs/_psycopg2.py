@@ -1,7 +1,5 @@
 """Money transfer workload that uses psycopg2 and ``SELECT zkfence.fence(…)`` instead of a receiver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any

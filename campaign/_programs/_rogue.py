@@ -1,7 +1,5 @@
 """Workload that alternates fenced transfers with unfenced writes, all of which the database must reject."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import AbstractContextManager

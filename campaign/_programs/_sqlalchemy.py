@@ -1,7 +1,5 @@
 """Workload that reuses one SQLAlchemy session for all jobs, without a rollback after a rejection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

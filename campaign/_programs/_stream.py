@@ -1,7 +1,5 @@
 """Workload that rewrites a file through streams, appending one entry each time."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Counters and violations that workloads report directly, because they are not visible in a ledger."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence

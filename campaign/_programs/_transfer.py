@@ -1,7 +1,5 @@
 """Workload that transfers money between two accounts with `FencedLocks` and ``store.transaction(grants)``."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager

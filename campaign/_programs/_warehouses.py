@@ -3,8 +3,6 @@
 A job writes values that it computed from a read, so only fencing prevents a lost update.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -7,8 +7,6 @@
 3. ``_describe_store`` adds facts and advice, but never fails the check. Only the commands run it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

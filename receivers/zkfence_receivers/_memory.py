@@ -1,7 +1,5 @@
 """An in-memory receiver for tests, and the simplest implementation of the contract."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

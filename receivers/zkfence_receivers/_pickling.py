@@ -1,7 +1,5 @@
 """An error that says what to do if a receiver cannot be pickled."""
 
-from __future__ import annotations
-
 import io
 import pickle
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Timing of store requests and emission of their `Requested` events."""
 
-from __future__ import annotations
-
 import time
 from contextlib import AbstractContextManager, nullcontext
 from types import TracebackType

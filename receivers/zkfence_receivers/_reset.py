@@ -1,7 +1,5 @@
 """A request to lower a mark, and its audit record."""
 
-from __future__ import annotations
-
 import getpass
 import json
 import socket

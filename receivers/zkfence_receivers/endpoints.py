@@ -5,8 +5,6 @@ receiver errors become RFC 9457 problem responses, as in a gateway: use `answer_
 `RefusalMiddleware` in Django. See ``zkfence docs endpoints`` for examples.
 """
 
-from __future__ import annotations
-
 from ._http._endpoints import RefusalMiddleware, answer_refusal, caller
 from ._shared import _exports
 

@@ -3,8 +3,6 @@
 No events are created unless there is a listener.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from . import words

@@ -1,7 +1,5 @@
 """Tests for the failover measurements. The time limits are not asserted, because they depend on machine load."""
 
-from __future__ import annotations
-
 import pytest
 
 from campaign._bounds_servers import start_servers

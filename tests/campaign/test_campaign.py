@@ -1,7 +1,5 @@
 """End-to-end tests that run short fault-injection campaigns."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests that a wall clock offset applies to one process and does not affect its monotonic clock or its sleeps."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Tests for the statistics computed from a campaign's history."""
 
-from __future__ import annotations
-
 from campaign._metrics import Metrics
 from campaign._nemesis import FAULT
 from tests.tools.histories import HistoryBuilder

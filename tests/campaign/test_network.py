@@ -1,7 +1,5 @@
 """Tests for packet loss rules and their cleanup, in a private network namespace."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Tests for the campaign's HTML report."""
 
-from __future__ import annotations
-
 from html.parser import HTMLParser
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for ``python -m campaign.report`` with invalid input."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the order of faults depends only on the seed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 

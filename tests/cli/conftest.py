@@ -1,7 +1,5 @@
 """Fixtures that run `zkfence demo` as a subprocess and track its child processes and temporary files."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

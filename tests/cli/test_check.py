@@ -1,7 +1,5 @@
 """Tests for `zkfence check` against real servers: findings, advice, and absence of side effects."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Tests for the CLI entry point: missing extras, version, help and usage errors."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

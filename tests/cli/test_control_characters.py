@@ -1,7 +1,5 @@
 """No command prints the control characters of a name, holder or info, which may come from user data."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

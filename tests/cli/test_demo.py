@@ -1,7 +1,5 @@
 """End-to-end tests for `zkfence demo`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that `zkfence demo` cleans up after signals and startup failures."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Mapping, Sequence

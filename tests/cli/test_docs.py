@@ -1,7 +1,5 @@
 """Tests for `zkfence docs`, using the pages of the source checkout."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

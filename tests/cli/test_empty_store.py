@@ -1,7 +1,5 @@
 """`check` reports a store without marks, which is how an empty restore looks, and still finds it healthy."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

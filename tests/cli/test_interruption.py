@@ -1,7 +1,5 @@
 """Tests that signals interrupt the demo only while it is waiting."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

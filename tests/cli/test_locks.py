@@ -1,7 +1,5 @@
 """Tests for the `zkfence locks` commands."""
 
-from __future__ import annotations
-
 import glob
 import json
 import shlex

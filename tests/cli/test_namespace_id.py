@@ -1,7 +1,5 @@
 """Tests for `zkfence namespace id`."""
 
-from __future__ import annotations
-
 from typer.testing import CliRunner
 
 from zkfence import FencedLock

@@ -1,7 +1,5 @@
 """`zkfence receiver recover`, on a file store that was copied without its extended attributes."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests for `zkfence receiver redis`: function deployment, safety checks, clusters and URLs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

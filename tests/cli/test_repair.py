@@ -1,7 +1,5 @@
 """Tests for `zkfence epoch raise` and `zkfence namespace adopt`, including the commands that errors suggest."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Tests for `zkfence run`: exit status, signals, job control and termination of the command's process tree."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

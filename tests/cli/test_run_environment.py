@@ -1,7 +1,5 @@
 """Tests that `zkfence run` is transparent to its command and to systemd, except for the documented variables."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -1,7 +1,5 @@
 """Tests for `zkfence receiver STORE serve`, run as a subprocess and accessed over HTTP."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests that commands skip the work that would slow down their start and exit."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that `zkfence receiver check` and the gateway's /health fail, with the cause, if a claim would fail."""
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

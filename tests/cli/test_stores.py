@@ -1,7 +1,5 @@
 """Tests for each store type on the command line: addresses, specific options and password redaction."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """Tests for `zkfence verify`."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """Fixtures for the client tests: clients, a fault-injecting proxy and unresponsive servers."""
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import socket

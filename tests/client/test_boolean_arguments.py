@@ -1,7 +1,5 @@
 """Tests that boolean arguments of the wrong type are parsed or rejected, never coerced with bool()."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

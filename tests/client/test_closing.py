@@ -1,7 +1,5 @@
 """Tests that stopping a client is fast in any server state, and closes the session if possible."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Tests for `connect()`: argument validation, name resolution, credentials and redaction of secrets."""
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

@@ -1,7 +1,5 @@
 """Tests for the connection's I/O loop against real servers."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """Failover tests on a three-server ensemble."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests for splitting the server's byte stream into messages."""
 
-from __future__ import annotations
-
 import random
 import struct
 

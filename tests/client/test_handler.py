@@ -1,7 +1,5 @@
 """Tests for the threads in which the client's handler runs callbacks."""
 
-from __future__ import annotations
-
 import threading
 
 from kazoo.protocol.states import Callback

@@ -1,7 +1,5 @@
 """Tests for the kazoo internals that the client depends on."""
 
-from __future__ import annotations
-
 import re
 import struct
 import subprocess

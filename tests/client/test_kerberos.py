@@ -1,7 +1,5 @@
 """Tests for Kerberos authentication against a real KDC."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

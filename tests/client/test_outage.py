@@ -1,7 +1,5 @@
 """Tests for outages: logging, reconnecting, and session handling after ZooKeeper is restored or wiped."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Tests for `PingTimer`: ping scheduling and detection of unresponsive servers."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkfence._client._connection import PingTimer

@@ -1,7 +1,5 @@
 """Tests for the errors raised when a server rejects a client (SASL, connection limit)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

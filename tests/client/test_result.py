@@ -1,7 +1,5 @@
 """Tests for `Result`, the future that holds the response to a request."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Tests for the order and timeouts of connection attempts when servers are down or hung."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

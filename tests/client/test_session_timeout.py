@@ -1,7 +1,5 @@
 """Tests for the negotiated session timeout."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator

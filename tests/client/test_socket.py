@@ -1,7 +1,5 @@
 """Tests for `BufferedSocket`."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

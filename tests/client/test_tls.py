@@ -1,7 +1,5 @@
 """TLS tests against a real ZooKeeper server."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests for `WakeupSocketpair`, which wakes the connection thread from poll()."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import sys

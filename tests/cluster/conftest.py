@@ -1,7 +1,5 @@
 """Fixtures that build the images in docker/ on demand and create one container cluster per test module."""
 
-from __future__ import annotations
-
 import functools
 import subprocess
 from collections.abc import Callable, Iterator

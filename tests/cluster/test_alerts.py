@@ -1,7 +1,5 @@
 """Run promtool's unit tests for the documented Prometheus alert rules and their messages."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 from pathlib import Path

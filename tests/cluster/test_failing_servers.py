@@ -1,7 +1,5 @@
 """Tests for locks on a containerized ensemble whose servers are killed, paused, disconnected or replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Run the secured deployment scenario of `tests/deployment` on the ZooKeeper and Redis images."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.deployment.tools.scenario import run_failover_scenario

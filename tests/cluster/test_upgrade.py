@@ -1,7 +1,5 @@
 """Test a rolling upgrade from ZooKeeper 3.8 to 3.9 while locks are in use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Fixtures for the sources of earlier releases, and for stores restored from their dumps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backward compatibility of stored streams, datasets and retained versions, as recorded by `write_staged`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

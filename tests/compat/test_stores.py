@@ -1,7 +1,5 @@
 """Backward compatibility of the stores that earlier releases wrote, as recorded by `write_stores`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Wire compatibility between the workers, gateways and history checkers of different releases."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Backward compatibility of the lock data stored in ZooKeeper, as recorded by `write_zookeeper`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Tests that `leave` can find an attempt's node after an interrupt at any line that records the node."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Step-by-step tests of creating a namespace and rolling a lock to the next epoch."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

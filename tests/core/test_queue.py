@@ -1,7 +1,5 @@
 """Tests for when a waiter may take over a lock by handoff and when it must reread the queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

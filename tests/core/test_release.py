@@ -1,7 +1,5 @@
 """Tests for the requests that `leave_all` sends and its handling of the responses."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

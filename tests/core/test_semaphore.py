@@ -1,7 +1,5 @@
 """Step-by-step tests of semaphore slots against the ZooKeeper model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Randomized simulation of the protocol core and the admission rule. See docs/internals/simulation.md."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

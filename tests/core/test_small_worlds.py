@@ -1,7 +1,5 @@
 """Exhaustive simulation of small configurations with a bounded number of deviations."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.decisions import Deviation

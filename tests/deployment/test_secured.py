@@ -1,7 +1,5 @@
 """Run the secured deployment scenario on local servers. `tests/cluster` runs it in containers."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

@@ -9,8 +9,6 @@ keeps running -->`, the block is a server that runs until the end of the page. W
 `<!-- after: NAME -->`, that step of hidden_steps.md runs before or after the block.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

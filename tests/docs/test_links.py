@@ -1,7 +1,5 @@
 """Check that every page and section that a link, a message, a docstring or an alert names exists."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter

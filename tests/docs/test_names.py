@@ -1,7 +1,5 @@
 """Check that the maintainer docs refer to existing paths and names, and that every package lists its modules."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from pkgutil import resolve_name

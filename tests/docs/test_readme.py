@@ -1,7 +1,5 @@
 """Run the README's short worker with its own commands."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sysconfig

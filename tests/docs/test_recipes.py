@@ -1,7 +1,5 @@
 """Run the function of docs/locks/recipes.md with real schedulers and crashes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

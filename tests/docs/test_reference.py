@@ -1,7 +1,5 @@
 """Check that the API reference documents every public name under its import path."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from importlib import import_module

@@ -1,7 +1,5 @@
 """The service page shows the files that tests/drills/test_service.py runs."""
 
-from __future__ import annotations
-
 from ..tools.pages import ROOT, blocks, page_path
 
 

@@ -1,7 +1,5 @@
 """Build the documentation site to detect broken references and pages missing from the navigation."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

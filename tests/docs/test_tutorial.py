@@ -1,7 +1,5 @@
 """Follow the tutorial's steps with its own files and servers, and compare the output with its tables."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Check that worker.md shows the example's code, and that the path to production stays short."""
 
-from __future__ import annotations
-
 from ..tools.pages import ROOT, blocks, page_path
 
 

@@ -1,7 +1,5 @@
 """Fixtures of the drills, which follow documented procedures while workers transfer money."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Drill of passing epoch 2**31, where the version of the namespace's counter turns negative. It needs no operator."""
 
-from __future__ import annotations
-
 import re
 
 from tests.tools.counters import age_namespace

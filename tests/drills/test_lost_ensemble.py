@@ -1,7 +1,5 @@
 """Drill of docs/runbooks/repair.md, "ZooKeeper was rebuilt", with workers that return before the operator does."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

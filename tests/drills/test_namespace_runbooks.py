@@ -1,7 +1,5 @@
 """Drills of repair.md, replace-namespace.md and forged-token.md with the servers and logins of the set-up pages."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

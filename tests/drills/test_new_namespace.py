@@ -1,7 +1,5 @@
 """Drill of docs/runbooks/replace-namespace.md: after the namespace's epochs have ended, and ahead of that."""
 
-from __future__ import annotations
-
 import pytest
 
 import zkfence

@@ -1,7 +1,5 @@
 """Two gateways behind nginx are stalled, killed and restarted while workers write ("Behind a proxy" in gateway.md)."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections import Counter

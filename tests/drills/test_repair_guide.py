@@ -1,7 +1,5 @@
 """Drills of docs/runbooks/repair.md: the upper bound for tokens, and the resources that stay locked out."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

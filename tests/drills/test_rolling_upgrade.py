@@ -1,7 +1,5 @@
 """Drill of docs/runbooks/upgrade-zookeeper.md: from the system's version to that of `make test-current`."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Drills of docs/runbooks/secure-namespace.md on the ZooKeeper of the set-up page, while the manual's worker runs."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

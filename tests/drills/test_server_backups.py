@@ -1,7 +1,5 @@
 """Drills of the runbooks backup-redis.md, move-redis.md and backup-sql.md."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Drill of docs/start/service.md: examples/orders with two API processes, prefork Celery, the relay and Prometheus."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Drills of the SQL switchover runbooks. The address moves late, so workers first meet the demoted primary."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Drill of docs/runbooks/upgrade-zkfence.md: migrating a real release's schema under old and new workers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for `EtcdLock` against a real etcd: the `FencedLock` guarantees and failure handling."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests that kill and pause etcd lock holders, and verify that late writes are rejected and no update is lost."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

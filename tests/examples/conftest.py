@@ -1,7 +1,5 @@
 """Fixtures that give each example clean server state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import psycopg

@@ -1,7 +1,5 @@
 """Tests for examples/celery_tasks.py, using a Celery worker with two processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import redis

@@ -1,7 +1,5 @@
 """Tests for examples/crontab and its job script."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

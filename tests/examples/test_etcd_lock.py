@@ -1,7 +1,5 @@
 """Tests for examples/etcd_lock.py."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

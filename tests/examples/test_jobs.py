@@ -1,7 +1,5 @@
 """Tests for examples/jobs.py."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

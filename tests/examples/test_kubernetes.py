@@ -1,7 +1,5 @@
 """Run the container commands of examples/kubernetes.yaml against the test ZooKeeper server."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

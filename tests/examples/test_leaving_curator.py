@@ -1,7 +1,5 @@
 """Run the code of docs/locks/leaving-kazoo.md against workers that use the real Curator."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor

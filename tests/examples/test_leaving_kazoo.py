@@ -1,7 +1,5 @@
 """Check that examples/leaving_kazoo.py preserves mutual exclusion in every migration step."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Run the ioredis example of docs/services/redis-protocol.md with the page's own program and command."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sysconfig

@@ -1,7 +1,5 @@
 """Tests for examples/own_table.py."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

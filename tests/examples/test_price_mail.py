@@ -1,7 +1,5 @@
 """Tests for examples/price_mail.py, using a fake SMTP server."""
 
-from __future__ import annotations
-
 import socketserver
 import threading
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Tests for examples/price_service.py and its client, examples/price_worker.py."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 import urllib3

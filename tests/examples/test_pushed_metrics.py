@@ -1,7 +1,5 @@
 """With examples/orders/metrics.py, the shipped alert fires for the first lock that each child process loses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

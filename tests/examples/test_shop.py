@@ -1,7 +1,5 @@
 """Tests for the Django app in examples/shop. They use subprocesses because Django can be configured only once."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Print a summary table of the store crash tests at the end of the run."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.kill_stores.tools.killing import HEADER, ROW

@@ -1,7 +1,5 @@
 """Tests for the checker used by the store crash tests."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

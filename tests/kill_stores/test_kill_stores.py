@@ -3,8 +3,6 @@
 By default, two stores are killed a few times. ``pytest -m long tests/kill_stores`` kills each at least 50 times.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

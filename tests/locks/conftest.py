@@ -1,7 +1,5 @@
 """Shared fixtures for the lock tests: clients of a real ZooKeeper server, and fault injection."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

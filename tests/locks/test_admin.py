@@ -1,7 +1,5 @@
 """Tests for lock administration: the overview, breaking a lock, and removing idle locks."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for `cancel()`, which aborts an acquisition from another thread or a signal handler."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for `contenders()` and `holder()`."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

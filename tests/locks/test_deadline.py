@@ -1,7 +1,5 @@
 """Tests for the lease deadline: a grant is marked lost before ZooKeeper can reassign the lock, even in an outage."""
 
-from __future__ import annotations
-
 import gc
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for grants that are garbage-collected without a release: the lock stays held and a warning is issued."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for epochs, which keep tokens increasing when a lock's nodes are deleted or its counter is exhausted."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for the blocking locks under eventlet, with either kazoo's eventlet handler or monkey patching."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from importlib.util import find_spec

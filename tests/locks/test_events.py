@@ -1,7 +1,5 @@
 """Tests for the lock events delivered to listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -3,8 +3,6 @@
 Exact request counts are tested in tests/core/test_costs.py.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

@@ -1,7 +1,5 @@
 """Tests for foreign nodes among a lock's nodes, which are either ignored or reported as `ForeignNode`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

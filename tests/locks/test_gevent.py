@@ -1,7 +1,5 @@
 """Tests for the blocking locks with kazoo's gevent handler."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

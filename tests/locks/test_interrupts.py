@@ -1,7 +1,5 @@
 """Tests for `KeyboardInterrupt` at critical points of acquiring and releasing a lock."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """Tests for `zkfence.is_current`, which checks whether a stamp's sender still holds its lock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for `Leadership`: one leader at a time, and failover when its term ends."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

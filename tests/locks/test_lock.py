@@ -1,7 +1,5 @@
 """Tests for `FencedLock` on a real server: acquisition, waiting, timeouts and cleanup."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

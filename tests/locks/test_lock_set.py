@@ -1,7 +1,5 @@
 """Tests for `FencedLocks`, which acquires all of its locks or none, without deadlocks."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for lock loss: how a grant detects and reports it, and recovery afterwards."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import threading

@@ -1,7 +1,5 @@
 """Tests for lost requests and responses, lagging or crashed servers, and paused processes."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

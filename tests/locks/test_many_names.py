@@ -1,7 +1,5 @@
 """Tests for administering namespaces with many locks, including concurrent creation and removal."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

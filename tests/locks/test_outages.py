@@ -1,7 +1,5 @@
 """Tests for ZooKeeper outages: timeouts are honored, and clients recover afterwards."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Tests for node ownership: an acquisition recovers its own node after a lost response and never adopts another."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from typing import Any

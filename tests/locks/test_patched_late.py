@@ -1,7 +1,5 @@
 """Tests for workers that gevent or eventlet patches after zkfence was imported, as ``gunicorn --preload`` does."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

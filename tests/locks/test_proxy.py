@@ -1,7 +1,5 @@
 """Tests for the fault-injecting TCP proxy that other tests use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for read and write locks: sharing, ordering, downgrades and fencing at a receiver."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Tests for acquiring a lock twice in one thread: self-deadlock detection and reentrant locks."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack

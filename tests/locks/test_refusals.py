@@ -1,7 +1,5 @@
 """Tests for requests that ZooKeeper rejects because of throttling, quotas or missing permissions."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for `TokenRegressed`, which is raised if a claim is stale although ZooKeeper confirms that the lock is held."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import replace

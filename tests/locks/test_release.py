@@ -1,7 +1,5 @@
 """Tests for node cleanup: a deletion that cannot finish now is retried in the background without blocking."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any

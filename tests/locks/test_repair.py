@@ -1,7 +1,5 @@
 """Tests for `repair`, which raises tokens after ZooKeeper data loss, even with active workers or interruptions."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 The simulator covers the race conditions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

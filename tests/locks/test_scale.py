@@ -1,7 +1,5 @@
 """Tests for large numbers of locks: the session's node quota, memory use, concurrent creation and leaks."""
 
-from __future__ import annotations
-
 import gc
 import random
 import threading

@@ -1,7 +1,5 @@
 """Tests for ACLs, permission errors, warnings about open namespaces, credential leaks and SASL."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

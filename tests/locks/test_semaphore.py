@@ -1,7 +1,5 @@
 """Tests for `FencedSemaphore`: each holder gets a separate slot, and each slot's tokens increase."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

@@ -1,7 +1,5 @@
 """Tests for exhaustion of ZooKeeper's sequence counter on a real server, and for deletions during a rollover."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Callable, Iterator

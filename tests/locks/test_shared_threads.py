@@ -1,7 +1,5 @@
 """Tests for blocking locks in a thread that serves several requests or tasks: thread pools and event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

@@ -1,7 +1,5 @@
 """Tests for `exit_on_signals`, using real subprocesses, signals and a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for the OpenTelemetry metrics and spans of locks and receivers, with the Prometheus exporter."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

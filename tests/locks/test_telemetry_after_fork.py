@@ -1,7 +1,5 @@
 """A forked child warns if its metrics are not exported, and a process reports its last events when it exits."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for timeout errors, which identify the holder or report that ZooKeeper did not respond."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for mutual exclusion and unique, increasing tokens across processes and servers."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Fixtures for the asyncio lock tests. Each async test runs in a new event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

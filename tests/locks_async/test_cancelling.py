@@ -1,7 +1,5 @@
 """Tests that cancellation at any point either deletes the contender's node or leaves the lock with its caller."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """Tests for using asyncio grants with asyncio receivers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for asyncio `Leadership`, which cancels only the leader's work when a term ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

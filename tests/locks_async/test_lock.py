@@ -1,7 +1,5 @@
 """Tests for the asyncio lock API against a real server: acquiring, waiting and timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

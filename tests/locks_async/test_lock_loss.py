@@ -1,7 +1,5 @@
 """Tests for how asyncio tasks are notified of a lost grant."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import os

@@ -1,7 +1,5 @@
 """Tests for the asyncio-specific behavior of `FencedLocks`."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Tests with thousands of tasks on one session: FIFO order, bounded threads, and no event loop stalls."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

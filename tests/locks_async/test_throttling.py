@@ -1,7 +1,5 @@
 """Tests that asyncio locks retry requests that an overloaded server rejects."""
 
-from __future__ import annotations
-
 import asyncio
 
 import zkfence

@@ -1,7 +1,5 @@
 """Fixtures that build the wheel and install it offline into a virtual environment outside the source tree."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Check that constraints.txt is reproducible and covers all requirements in pyproject.toml."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

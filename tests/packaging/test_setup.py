@@ -1,7 +1,5 @@
 """Tests for the setup scripts on a simulated machine where they cannot install missing packages."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

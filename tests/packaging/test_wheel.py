@@ -1,7 +1,5 @@
 """Tests for the wheel's contents, its dependencies and its error messages about missing extras."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Conformance kit settings for the built-in stores."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkfence_receivers.conformance import ReceiverConformance

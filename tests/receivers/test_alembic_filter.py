@@ -1,7 +1,5 @@
 """Alembic's autogenerate must see none of the receivers' tables, and all of the application's."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 

@@ -4,8 +4,6 @@
 test counts as failed if any of its variants fails.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Events that receivers emit to listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

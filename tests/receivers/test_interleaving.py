@@ -1,7 +1,5 @@
 """Tests for the conformance kit's way of pausing a request at a chosen line."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

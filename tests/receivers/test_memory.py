@@ -1,7 +1,5 @@
 """Conformance tests for MemoryReceiver, sync and async."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """The async receiver base class: cancellation, failures and diagnosis of rejected claims."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

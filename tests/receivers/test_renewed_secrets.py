@@ -1,7 +1,5 @@
 """A running receiver uses renewed secret files and certificates for its next connection."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import subprocess

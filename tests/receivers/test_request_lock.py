@@ -1,7 +1,5 @@
 """A grant's request lock serializes requests from threads and tasks, and raises instead of deadlocking on reentry."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator

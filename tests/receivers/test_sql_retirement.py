@@ -1,7 +1,5 @@
 """Floors and the retirement of marks in PostgreSQL, MySQL and SQLite."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """The timeouts of the SQL receivers accept durations. No server is contacted."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`open_receiver` accepts every option in the URL, rejects invalid URLs and keeps secrets out of error messages."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tests for a session's background tasks."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

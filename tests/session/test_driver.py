@@ -1,7 +1,5 @@
 """Tests for `is_from_leader`, which distinguishes responses that confirm a live session from client-side errors."""
 
-from __future__ import annotations
-
 import pytest
 from kazoo.exceptions import AuthFailedError, NoAuthError
 

@@ -1,7 +1,5 @@
 """Tests that a `Lease` never outlasts its session, using a model of how the leader tracks session activity."""
 
-from __future__ import annotations
-
 import bisect
 import math
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Tests for removing ephemeral nodes that a ZooKeeper restore brings back, or that a stalled server creates late."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

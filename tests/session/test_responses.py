@@ -1,7 +1,5 @@
 """Tests for response handling: failing callbacks and mismatched responses must not break kazoo's connection."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulate a range of seeds, or replay one seed with its trace: ``python -m tests.simulation``."""
 
-from __future__ import annotations
-
 import sys
 import time
 from argparse import ArgumentParser

@@ -3,8 +3,6 @@
 An unscripted decision takes the default: the first option or the likelier outcome. Any other choice is a *deviation*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 

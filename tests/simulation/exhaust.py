@@ -1,7 +1,5 @@
 """Explore all runs of small configurations up to a number of deviations: ``python -m tests.simulation.exhaust``."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

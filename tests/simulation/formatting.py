@@ -1,7 +1,5 @@
 """Formatting of operations and responses for the trace."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zkfence._core import _operations as core

@@ -1,7 +1,5 @@
 """Search for a failing seed for each mutant and print a table: ``python -m tests.simulation.hunt``."""
 
-from __future__ import annotations
-
 import sys
 from argparse import ArgumentParser
 

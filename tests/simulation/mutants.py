@@ -5,8 +5,6 @@ and replaces its code object in this process. No file is modified. If two checks
 removes both.
 """
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from collections.abc import Iterator, Mapping

@@ -3,8 +3,6 @@
 Moderate values for every parameter would rarely trigger bugs that need one extreme condition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from random import Random

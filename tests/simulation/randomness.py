@@ -1,7 +1,5 @@
 """The source of all nondeterminism in a simulation run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

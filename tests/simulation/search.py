@@ -1,7 +1,5 @@
 """Run many seeds in parallel on all cores."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import Counter

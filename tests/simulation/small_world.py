@@ -3,8 +3,6 @@
 Steps take no time and run in FIFO order unless a decision delays them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from heapq import heappop
 from typing import Any, Final, NamedTuple

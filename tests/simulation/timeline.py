@@ -1,7 +1,5 @@
 """An event queue in virtual time. The clock advances only by jumping to the next scheduled event."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any

@@ -1,7 +1,5 @@
 """The simulation: workers, servers, a store and faults around the real protocol core, in virtual time."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ lag behind. It executes requests in order and delivers watch events before any r
 Sequence numbers saturate at a low maximum, and versions wrap around.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """A dedicated ensemble for these tests, which kill and pause servers and so cannot use the shared one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that local servers and their directories are removed however the interpreter exits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for `LocalEnsemble`: startup, fault injection, restart and cleanup."""
 
-from __future__ import annotations
-
 import re
 import socket
 import tempfile

@@ -1,7 +1,5 @@
 """Tests for locating ZooKeeper and Java, and for the errors raised if they are missing."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

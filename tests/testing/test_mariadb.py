@@ -1,7 +1,5 @@
 """Tests for `LocalMariaDB`: durability, authentication, restart and configuration."""
 
-from __future__ import annotations
-
 import pymysql
 import pytest
 

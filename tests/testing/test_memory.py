@@ -1,7 +1,5 @@
 """Tests for `MemoryZooKeeper`: equivalence to a real server, and simulated lock loss."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

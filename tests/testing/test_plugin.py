@@ -1,7 +1,5 @@
 """Tests for the pytest plugin, run from a separate test suite as a user would."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

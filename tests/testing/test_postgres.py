@@ -1,7 +1,5 @@
 """Tests for `LocalPostgres` and `LocalPgBouncer`: startup, fault injection, restart and cleanup."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Tests for `LocalRedis`: startup, fault injection, restart and cleanup."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

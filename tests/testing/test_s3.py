@@ -1,7 +1,5 @@
 """Tests for `LocalS3` and `LocalMoto`: startup, restart and cleanup."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for `Zombie`, which pauses a worker process until its session has expired."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

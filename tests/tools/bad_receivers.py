@@ -4,8 +4,6 @@
 default.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """A proxy link that simulates an overloaded ZooKeeper server."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import Any, Final

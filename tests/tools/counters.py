@@ -4,8 +4,6 @@ Reaching a limit through requests would take 2**31 of them. The counters are a n
 this module edits them in the snapshot file while the server is stopped.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Helpers that capture lock and receiver events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock

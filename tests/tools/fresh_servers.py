@@ -1,7 +1,5 @@
 """Fixtures that provide clean server state, for programs with hard-coded lock and table names."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkfence.testing import LocalEnsemble, LocalEtcd, LocalPostgres, LocalRedis

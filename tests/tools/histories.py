@@ -1,7 +1,5 @@
 """A builder of handwritten histories for the verifier's tests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zkfence.verify import History, Nodes, Operation

@@ -1,7 +1,5 @@
 """A critical section that detects violations of mutual exclusion."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -4,8 +4,6 @@ A real follower lags for milliseconds, during which it can revalidate the sessio
 extends this window by buffering the leader's commits.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

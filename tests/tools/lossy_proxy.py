@@ -1,7 +1,5 @@
 """A TCP proxy that drops selected requests or responses."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

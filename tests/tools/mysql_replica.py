@@ -1,7 +1,5 @@
 """Replication between two `LocalMariaDB` servers, and the steps of a switchover. Also works with Oracle's MySQL."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zkfence_receivers.testing import LocalMariaDB

@@ -1,7 +1,5 @@
 """Debian's nginx in front of gateway processes, with its default settings or the documented ones."""
 
-from __future__ import annotations
-
 import http.client
 import re
 import sys

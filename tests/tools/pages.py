@@ -1,7 +1,5 @@
 """Lists of the documentation pages, and a parser for their code blocks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

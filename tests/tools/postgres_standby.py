@@ -1,7 +1,5 @@
 """A streaming standby of a `LocalPostgres`, the steps of a switchover, and a late cancellation."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Running a server program with its child processes."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -3,8 +3,6 @@
 Debian builds Prometheus without its OTLP receiver and has no OpenTelemetry Collector, so `_Collector` acts as one.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A fault-injecting TCP proxy for ZooKeeper and other servers."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

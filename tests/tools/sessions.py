@@ -1,7 +1,5 @@
 """Helpers that expire a ZooKeeper session or drop one of its requests."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

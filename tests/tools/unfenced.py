@@ -1,7 +1,5 @@
 """A receiver without fencing, used as a control to show that a test can detect lost updates."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Polling and timing helpers that tolerate a heavily loaded machine."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

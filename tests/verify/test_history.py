@@ -1,7 +1,5 @@
 """Tests for writing and reading history files."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

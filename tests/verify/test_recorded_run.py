@@ -1,7 +1,5 @@
 """End-to-end test that records real workers, and verifies a fenced store against an unfenced control."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator

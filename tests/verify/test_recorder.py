@@ -1,7 +1,5 @@
 """Tests that the recording wrappers for locks and receivers preserve behavior and record each operation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the checker on simulated histories: no false positives, and injected bugs are detected."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests that suspicious but valid histories are not reported as violations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that each invariant violation is detected, using histories with exactly one violation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tests for reading and merging the transaction logs of ZooKeeper servers."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for `admit()`: the shared test vectors, and properties that hold for every mark and stamp."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from importlib.resources import files

@@ -1,7 +1,5 @@
 """Tests for name validation and for the reversible encoding of names as path components."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests for the exception classes: hierarchy, attributes, messages and serialization."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator
 

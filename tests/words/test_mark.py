@@ -1,7 +1,5 @@
 """Tests for `Mark` serialization and the detection of corrupt marks."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

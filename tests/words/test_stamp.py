@@ -1,7 +1,5 @@
 """Tests for `Stamp` serialization to JSON and HTTP headers, and for its validation."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for `Stamps`, which assigns unique op numbers to a grant's requests on a resource."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Tests for `Token`: validation, parsing, formatting and exact ordering."""
 
-from __future__ import annotations
-
 import json
 import pickle
 

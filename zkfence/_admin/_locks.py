@@ -1,7 +1,5 @@
 """Listing locks, evicting holders and deleting idle locks. Implements ``zkfence locks``."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

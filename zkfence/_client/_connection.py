@@ -1,7 +1,5 @@
 """The server connection, with a faster replacement for kazoo's loop that sends requests, reads responses and pings."""
 
-from __future__ import annotations
-
 import logging
 import math
 import random

@@ -1,7 +1,5 @@
 """Container nodes in transactions, which kazoo does not support."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kazoo.protocol import serialization as wire

@@ -1,7 +1,5 @@
 """Reloading of certificates and secret files before each reconnect, since they can be rotated while a client runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from ssl import SSLContext
 from typing import Protocol

@@ -1,7 +1,5 @@
 """A kazoo handler that creates and polls sockets and runs callbacks, and a socket pair that wakes the I/O loop."""
 
-from __future__ import annotations
-
 import atexit
 import math
 import socket

@@ -1,7 +1,5 @@
 """Accessors for the private KazooClient attributes that sessions need."""
 
-from __future__ import annotations
-
 import fcntl
 import termios
 from array import array

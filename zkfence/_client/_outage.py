@@ -1,7 +1,5 @@
 """Logging during connection outages, and abandoning a session after ZooKeeper was rolled back."""
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A lock-free implementation of kazoo's asynchronous result."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Server selection and failover: DNS lookups, the order of connection attempts, their timeouts and their errors."""
 
-from __future__ import annotations
-
 import math
 import random
 import socket

@@ -1,7 +1,5 @@
 """Discovery of the negotiated session timeout, which kazoo does not expose."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

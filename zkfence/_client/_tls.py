@@ -1,7 +1,5 @@
 """TLS contexts for server verification and client certificates."""
 
-from __future__ import annotations
-
 import ssl
 from os import PathLike, fspath
 from typing import NoReturn

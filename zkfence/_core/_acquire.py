@@ -1,7 +1,5 @@
 """The acquisition recipe shared by all lock types. The rationale is in docs/internals/protocol.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol, cast
 

@@ -1,7 +1,5 @@
 """The state of one contender, from its first request until its node is deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

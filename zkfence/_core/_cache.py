@@ -1,7 +1,5 @@
 """The per-session cache of namespace and lock state, shared by all lock objects."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass, field

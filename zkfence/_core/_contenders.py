@@ -1,7 +1,5 @@
 """Listing the holders and waiters of a lock, and verifying that a grant is still held."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile

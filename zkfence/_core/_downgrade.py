@@ -1,7 +1,5 @@
 """Atomic downgrade of a write lock to a read lock."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .._errors import ForeignNode, LockLost

@@ -33,8 +33,6 @@ would recreate it immediately, and deleting and recreating a node is what trigge
 docs/internals/protocol.md, "The counter path", states the rules and their rationale.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Breaking a lock by deleting its holder's nodes."""
 
-from __future__ import annotations
-
 from zkfence_receivers.words import Token
 
 from ._contenders import list_holders, read_queue, slots_of

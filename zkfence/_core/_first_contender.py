@@ -1,7 +1,5 @@
 """Creating a counter path together with its first contender."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ tokens on resources without a mark, so marks below the floor can be deleted. The
 "Retiring marks".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import NamedTuple

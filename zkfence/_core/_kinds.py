@@ -1,7 +1,5 @@
 """The lock types (exclusive, read and semaphore) and the rules for which contenders block each other."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final

@@ -1,7 +1,5 @@
 """Reading many locks in batches, to find each lock's contenders and its last use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Finding and creating a namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from .._errors import MissingChroot, NamespaceDamaged

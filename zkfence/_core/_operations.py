@@ -1,7 +1,5 @@
 """The ZooKeeper requests and waits that a protocol step can yield, and their results and failures."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from typing import Any, Final, NamedTuple, Protocol, cast
 

@@ -1,7 +1,5 @@
 """The contenders of one counter path, sorted by sequence number."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence, Set
 from functools import lru_cache

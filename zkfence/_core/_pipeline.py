@@ -1,7 +1,5 @@
 """Concurrent execution of independent protocol steps, so that they share round trips."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from itertools import islice

@@ -40,8 +40,6 @@ A `Node` has no names, so an exclusive contender in a long queue infers its `Pre
 docs/internals/protocol.md, "Acquiring a lock", states the rules and their rationale.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 from enum import Enum, auto
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Deleting an attempt's nodes after a release or an aborted acquisition, and finding nodes after a lost response."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence, Set
 from contextlib import suppress

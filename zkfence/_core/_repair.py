@@ -26,8 +26,6 @@ transaction always has the new id. Once all locks at or below the cutoff are rai
 no valid grant has the old id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

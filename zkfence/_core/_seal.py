@@ -1,7 +1,5 @@
 """Seals: watches that invalidate a session's cache when the namespace node changes."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

@@ -3,8 +3,6 @@
 Concurrent holders thus never share a lock, so their tokens do not fence each other out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Final

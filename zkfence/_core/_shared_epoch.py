@@ -5,8 +5,6 @@ which a client with high latency can keep losing to other clients. But the epoch
 above every epoch that the same lock name has had. The proof is in docs/internals/protocol.md, "Shared epochs".
 """
 
-from __future__ import annotations
-
 from ._attempt import Attempt
 from ._cache import CachedLock, Namespace, SharedEpoch
 from ._first_contender import LOST_RACE, create_with_first_contender

@@ -11,8 +11,6 @@ with their nodes within minutes, so `record_timestamp` creates a longer-lived pa
 being deleted.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 

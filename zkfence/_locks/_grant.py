@@ -1,7 +1,5 @@
 """Blocking `Grant`: a held lock and its fencing token."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

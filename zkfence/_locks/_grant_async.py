@@ -1,7 +1,5 @@
 """Asyncio `Grant`: a held lock and its fencing token."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect

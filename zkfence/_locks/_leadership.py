@@ -1,7 +1,5 @@
 """Blocking leader election."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

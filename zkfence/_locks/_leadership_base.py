@@ -1,7 +1,5 @@
 """Stop and loss conditions shared by blocking and asyncio leader election."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """Blocking locks: exclusive, read-write and semaphore."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from types import TracebackType

@@ -1,7 +1,5 @@
 """Asyncio locks: exclusive, read-write and semaphore."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -11,8 +11,6 @@ inherit that id with their copies, and would count as one holder.
 A hold that the main thread acquires outside any event loop is not recorded in a context; see `_program_holds`.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

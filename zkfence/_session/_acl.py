@@ -1,7 +1,5 @@
 """ACL validation, permission errors, and the warning about a world-writable namespace."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import threading

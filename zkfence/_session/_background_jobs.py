@@ -1,7 +1,5 @@
 """Queue for a session's background work, such as deleting and verifying nodes."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Asyncio driver that runs protocol steps without blocking the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Storing grant times for `Contender.held_since`. The write is delayed, so briefly held locks need no extra request."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

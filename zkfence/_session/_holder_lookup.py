@@ -1,7 +1,5 @@
 """Background lookup of a lock's holder shortly before an acquisition times out, for the `LockTimeout` error."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .._contender import Contender

@@ -5,8 +5,6 @@ the renewal. An acknowledged write confirms this for the handshake of its connec
 response arrived at least `_report_delay` seconds before the write was sent (docs/internals/protocol.md, "The lease").
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from typing import Final, NamedTuple

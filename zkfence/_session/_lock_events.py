@@ -1,7 +1,5 @@
 """Events and log records for the lifecycle of an acquisition and its grant."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

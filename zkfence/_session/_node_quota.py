@@ -1,7 +1,5 @@
 """Limit on the total path size of a session's ephemeral nodes, and tracking of nodes that are not yet held."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any, Final, Protocol
 

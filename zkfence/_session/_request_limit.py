@@ -1,7 +1,5 @@
 """Limit on the number of in-flight requests from the asyncio tasks of one session."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Delivery of watch events and connection changes to the drivers that wait for them."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """``zkfence docs``: shows the documentation that ships with the package. Needs neither typer nor rich."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

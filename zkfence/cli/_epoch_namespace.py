@@ -1,7 +1,5 @@
 """The commands ``zkfence epoch raise``, ``zkfence namespace adopt`` and ``zkfence namespace id``."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated, Any, Final, NoReturn
 

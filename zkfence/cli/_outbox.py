@@ -1,7 +1,5 @@
 """``zkfence outbox``: ``show``, ``retry`` and ``skip``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``zkfence receiver protect`` and ``unprotect``."""
 
-from __future__ import annotations
-
 import warnings
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """``zkfence receiver retire``: replaces the marks of finished locks with a floor."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated
 

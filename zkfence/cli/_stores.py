@@ -1,7 +1,5 @@
 """The store that a command operates on. Its URL is parsed, opened and checked by ``zkfence_receivers._urls``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """``zkfence receiver sweep``: remove the expired and abandoned versions of every resource in a store."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import typer

@@ -1,7 +1,5 @@
 """Text tables that fit the terminal width."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from shutil import get_terminal_size

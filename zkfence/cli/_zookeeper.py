@@ -1,7 +1,5 @@
 """The ZooKeeper options that commands share, and a helper that connects with them."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable, Iterator

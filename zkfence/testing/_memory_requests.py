@@ -1,7 +1,5 @@
 """The wire format of `MemoryZooKeeper`: decoding requests, applying them to nodes and encoding responses."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple

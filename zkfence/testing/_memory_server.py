@@ -1,7 +1,5 @@
 """The sessions and connections of a `MemoryZooKeeper`. All of this code runs in its event loop thread."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -1,7 +1,5 @@
 """The node tree of a `MemoryZooKeeper`, and transactions on it. kazoo's exceptions supply the error codes."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """One ZooKeeper server of a local ensemble."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Sequence

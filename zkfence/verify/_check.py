@@ -1,7 +1,5 @@
 """The checker, which finds invariant violations in a history."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Lock invariants: unique and increasing tokens, mutual exclusion and deadlines."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate

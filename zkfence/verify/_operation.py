@@ -1,7 +1,5 @@
 """The checker's data types: operations, invariants and violations."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from sys import intern

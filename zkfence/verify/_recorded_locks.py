@@ -1,7 +1,5 @@
 """Recording proxies for locks and grants."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Recording proxies for receivers."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A parser for ZooKeeper's transaction log, which gives the exact commit order of node creations and deletions."""
 
-from __future__ import annotations
-
 import heapq
 import os
 import struct

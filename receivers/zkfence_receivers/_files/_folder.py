@@ -1,7 +1,5 @@
 """Folders: flat directories of files that share one mark, and atomic batches of changes to them."""
 
-from __future__ import annotations
-
 import json
 from types import TracebackType
 from typing import Self

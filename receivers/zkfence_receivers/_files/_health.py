@@ -1,7 +1,5 @@
 """The part of the health check that is particular to file stores."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Running a request under its resource's lock, and reporting whether a failed one may have been applied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from .._request import Reply, Request

@@ -1,7 +1,5 @@
 """Mapping from resource names to file names."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from functools import lru_cache

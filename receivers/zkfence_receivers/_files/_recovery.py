@@ -1,7 +1,5 @@
 """Loading a resource's state, and completing or rolling back changes that a crash interrupted."""
 
-from __future__ import annotations
-
 import stat
 from typing import Final
 

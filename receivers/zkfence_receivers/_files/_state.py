@@ -1,7 +1,5 @@
 """Base classes for the on-disk state of a resource, and the record format of its mark."""
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator

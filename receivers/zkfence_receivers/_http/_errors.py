@@ -1,7 +1,5 @@
 """Translation of urllib3's exceptions and unexpected responses into receiver errors."""
 
-from __future__ import annotations
-
 from urllib3 import BaseHTTPResponse
 from urllib3.exceptions import ClosedPoolError, ConnectTimeoutError, HTTPError, NewConnectionError, ProtocolError
 

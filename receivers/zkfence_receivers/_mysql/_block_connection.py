@@ -1,7 +1,5 @@
 """The connection object of one ``transaction()`` block, which stops working when the block ends."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

@@ -11,8 +11,6 @@ Second, on MariaDB, an account that has its privileges only through a role still
 account makes writes that run the routines or triggers.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final

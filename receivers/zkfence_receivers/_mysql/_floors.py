@@ -2,8 +2,6 @@
 
 # ruff: noqa: S608  # the SQL is assembled from constants
 
-from __future__ import annotations
-
 import contextlib
 import re
 import uuid

@@ -1,7 +1,5 @@
 """The part of the health check that is particular to MariaDB and MySQL."""
 
-from __future__ import annotations
-
 from .._health import RESOURCE, StoreReport
 from .._sql._health import several_primaries
 from ._connections import MySQLSessionPool

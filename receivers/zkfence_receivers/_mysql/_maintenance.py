@@ -1,7 +1,5 @@
 """Runs maintenance statements that need exclusive locks, so that they delay active workers only briefly."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The MySQL schema, and the statements that read and write it. ``{0}`` is the database name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 TABLE: Final = "zkfence_resources"

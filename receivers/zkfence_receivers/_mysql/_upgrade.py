@@ -6,8 +6,6 @@ because `install` replaces only definitions whose installed version is lower. It
 workers run, so each routine must be safe with any version of the others.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from typing import Final

@@ -1,7 +1,5 @@
 """Retry delays and deadlines for object store requests."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import Final

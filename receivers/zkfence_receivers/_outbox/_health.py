@@ -1,7 +1,5 @@
 """The health check's warnings about an outbox."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from typing import Any, Final

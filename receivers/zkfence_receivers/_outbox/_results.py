@@ -1,7 +1,5 @@
 """Recognizing the failures that an outbox's ``send`` returns instead of raising them."""
 
-from __future__ import annotations
-
 import inspect
 from concurrent.futures import Future, wait
 from operator import is_

@@ -9,8 +9,6 @@ A block's transaction is begun through the adapter, so that both records exist w
 `Lookup`, whose connection the ORM never uses, sends BEGIN directly, to choose the isolation level.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """Translates psycopg errors into receiver errors."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import psycopg

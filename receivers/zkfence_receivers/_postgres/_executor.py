@@ -1,7 +1,5 @@
 """Executes the protocol's steps on a borrowed connection."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Generator
 

@@ -1,7 +1,5 @@
 """The asyncio version of `_executor`, which documents these classes and functions."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Floors, which replace retired marks. Triggers enforce them, so they also apply to workers on older versions."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

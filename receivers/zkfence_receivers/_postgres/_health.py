@@ -1,7 +1,5 @@
 """PostgreSQL's part of the health check, as steps that the blocking and the asyncio receiver share."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Final

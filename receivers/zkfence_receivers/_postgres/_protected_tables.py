@@ -5,8 +5,6 @@ and needs no function per table. The row triggers are AFTER triggers, so they se
 defaults and other triggers. Their condition is evaluated immediately, so a bulk update queues no events.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

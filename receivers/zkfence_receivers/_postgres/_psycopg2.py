@@ -1,7 +1,5 @@
 """Executes steps on an ORM's psycopg2 connection."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

@@ -1,7 +1,5 @@
 """PostgresReceiver for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Sequence

@@ -1,7 +1,5 @@
 """Reads and raises floors, and deletes the marks below them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import psycopg

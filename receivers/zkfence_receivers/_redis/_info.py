@@ -1,7 +1,5 @@
 """What INFO and CONFIG GET report about a server: its version, mode, threads and settings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Encoding of requests, responses and marks. See ``zkfence docs redis-protocol``, and core.lua for the mark."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass

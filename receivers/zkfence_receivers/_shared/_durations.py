@@ -1,7 +1,5 @@
 """Parsing of durations in arguments, flags, environment variables and store URLs."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from numbers import Real

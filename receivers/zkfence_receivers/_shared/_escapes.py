@@ -1,7 +1,5 @@
 """Escaping of text from other processes, such as lock names, for terminals and logs."""
 
-from __future__ import annotations
-
 
 def escaped(text: str, *, keep: str = "") -> str:
     """Replace unprintable characters, except those in ``keep``, with Python escape sequences.

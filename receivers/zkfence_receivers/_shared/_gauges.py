@@ -1,7 +1,5 @@
 """Passes the backlogs of outboxes from their relays to the gauges, which are in the other package."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ._fork import after_fork

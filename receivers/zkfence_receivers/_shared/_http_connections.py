@@ -1,7 +1,5 @@
 """urllib3 connection pools for the gateway client and for etcd."""
 
-from __future__ import annotations
-
 import queue
 import ssl
 from typing import Any, Final

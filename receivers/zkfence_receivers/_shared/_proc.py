@@ -1,7 +1,5 @@
 """Reads Linux's ``/proc``, in which any process or thread can exit during a scan."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

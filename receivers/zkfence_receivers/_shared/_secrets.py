@@ -1,7 +1,5 @@
 """Secrets from environment variables or from files, such as those that Docker and Kubernetes mount and rotate."""
 
-from __future__ import annotations
-
 import codecs
 import logging
 import os

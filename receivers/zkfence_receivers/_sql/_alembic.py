@@ -1,7 +1,5 @@
 """Keeps Alembic's autogenerate from dropping the receivers' tables."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 # The MySQL and SQLite receivers' table names start with "zkfence_". The PostgreSQL receiver's have no prefix and can be

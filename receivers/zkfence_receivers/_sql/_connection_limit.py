@@ -1,7 +1,5 @@
 """Limits how many connections an SQL receiver uses at once. Threads and tasks queue for a slot."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """The parts of the health check that the SQL stores share."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Checks, before a request is sent on an idle connection, whether the server has closed that connection."""
 
-from __future__ import annotations
-
 import select
 from typing import Any
 

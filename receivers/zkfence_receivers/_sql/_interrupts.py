@@ -4,8 +4,6 @@ Copying or comparing a value runs the application's code, which can raise any ex
 as that of Celery's soft time limit. The exception's class therefore does not show its origin, but its traceback does.
 """
 
-from __future__ import annotations
-
 import itertools
 import signal
 import traceback

@@ -1,7 +1,5 @@
 """Cache of recently seen marks, which lets a change be sent as a single conditional update."""
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from typing import Final

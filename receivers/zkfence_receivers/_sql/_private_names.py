@@ -4,8 +4,6 @@ Reading a renamed attribute raises, but assigning or overriding it silently has 
 safeguard. The check is made on the connection instead of on import, so features that do not need the name keep working.
 """
 
-from __future__ import annotations
-
 from ..words import ReceiverError
 
 

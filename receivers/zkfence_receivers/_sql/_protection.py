@@ -1,7 +1,5 @@
 """Resource templates, SQLSTATEs and error messages for the fence routine and protected tables."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from string import Formatter
 from typing import Final, NamedTuple, Self

@@ -1,7 +1,5 @@
 """Reads the SQL of a user's statement, in every form that a driver accepts."""
 
-from __future__ import annotations
-
 from string.templatelib import Template
 from typing import Any
 

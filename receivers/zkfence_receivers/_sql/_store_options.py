@@ -1,7 +1,5 @@
 """The options of SQL store URLs that `open_receiver` reads itself, and that no driver knows."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

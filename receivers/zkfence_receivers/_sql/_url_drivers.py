@@ -1,7 +1,5 @@
 """Support for SQLAlchemy URLs, which name a driver: ``postgresql+asyncpg://…``."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -13,8 +13,6 @@
 - ``_outbox``: the outbox's SQL dialect.
 """
 
-from __future__ import annotations
-
 try:
     import sqlite3 as _sqlite3  # noqa: F401
 except ImportError as error:

@@ -1,7 +1,5 @@
 """Floors, which replace retired marks. A trigger enforces them for old versions. Both are created on first use."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final
 

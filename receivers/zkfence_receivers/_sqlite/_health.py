@@ -1,7 +1,5 @@
 """The part of the health check that is particular to SQLite."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds the process that holds a database's write lock, using Linux's ``/proc/locks``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

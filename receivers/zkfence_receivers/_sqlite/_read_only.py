@@ -5,8 +5,6 @@ database's owner out. If they do not exist, no connection is open and the main f
 locks, and the read is retried if the file changed concurrently.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

@@ -4,8 +4,6 @@ Names are percent-encoded, because SQL functions and tools handle NUL characters
 qualified with ``main``, because a temporary table of the same name would take precedence.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from dataclasses import dataclass
 from functools import lru_cache

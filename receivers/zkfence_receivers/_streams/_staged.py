@@ -1,7 +1,5 @@
 """Staged data: written to a private location without any lock, then published by one fenced request."""
 
-from __future__ import annotations
-
 import io
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The health check of the store at a URL, with all its findings, for the commands."""
 
-from __future__ import annotations
-
 import copy
 import warnings
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Creation of an asyncio receiver and its client from a store URL."""
 
-from __future__ import annotations
-
 import os
 from contextlib import AsyncExitStack
 from typing import Any, overload

@@ -2,8 +2,6 @@
 
 # mypy: allow-untyped-calls, no-warn-return-any
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Any, cast
 

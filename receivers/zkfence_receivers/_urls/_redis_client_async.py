@@ -2,8 +2,6 @@
 
 # mypy: allow-untyped-calls, no-warn-return-any
 
-from __future__ import annotations
-
 import inspect
 from contextlib import AsyncExitStack, suppress
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Datasets: directory trees that any tool can write and that a single fenced request publishes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

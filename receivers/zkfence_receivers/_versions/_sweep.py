@@ -4,8 +4,6 @@ A sweep lists all versions, because listings have no reliable order. If many ver
 in the store, and all writers skip sweeps for a tenth of the retention period, in which about a tenth of them expire.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from abc import ABC, abstractmethod

@@ -40,8 +40,6 @@ Source layout, for maintainers:
 - ``_child`` runs ``_child_main`` as a client that can be killed, and ``_async_adapter`` wraps asyncio receivers.
 """
 
-from __future__ import annotations
-
 try:
     import pytest
 except ImportError as error:

@@ -1,7 +1,5 @@
 """Blocking adapters for asyncio receivers, so that both kinds run the same tests."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

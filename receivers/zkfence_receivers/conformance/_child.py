@@ -1,7 +1,5 @@
 """Control of a receiver client that runs in a subprocess."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Entry point of `Child` processes. Reads a task from standard input and prints its results as JSON lines."""
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import json

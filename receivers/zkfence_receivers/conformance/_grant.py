@@ -1,7 +1,5 @@
 """Fake grants and stamps with arbitrary tokens."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ..words import Mode, Stamp, Stamps, Token

@@ -4,8 +4,6 @@ This exposes receivers that check and write in two separate steps, without relyi
 atomically in the server, or under a lock, are unaffected.
 """
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 import threading

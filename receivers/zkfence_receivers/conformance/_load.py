@@ -1,7 +1,5 @@
 """Concurrent workloads on a single resource, and the invariants to check afterwards."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """The test vectors in ``admit_vectors.json``, and request sequences that produce their initial states."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -8,8 +8,6 @@ Exceptions::
         └── ServerFailed     the server failed to start, exited unexpectedly or timed out
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """Validation of lock and resource names, their encoding as path components, and strict JSON parsing."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 from urllib.parse import quote, unquote

@@ -1,7 +1,5 @@
 """The high-water mark that a store records for each resource."""
 
-from __future__ import annotations
-
 import base64
 import json
 from dataclasses import dataclass

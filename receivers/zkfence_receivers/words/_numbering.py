@@ -1,7 +1,5 @@
 """Allocation of request numbers, so that processes that share a token never use the same number."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from typing import Final

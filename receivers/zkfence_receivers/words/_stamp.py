@@ -1,7 +1,5 @@
 """The stamp that is sent with every request, and its JSON and HTTP header formats."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A grant's token is greater than that of every earlier grant of the same lock. Th
 (Burrows 2006, section 2.4) and Kafka's producer epoch.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, Self
 

@@ -1,7 +1,5 @@
 """Runs `zkfence receiver` in-process, because a subprocess would spend a second on imports."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from typer.testing import CliRunner

@@ -1,7 +1,5 @@
 """Import this module first to keep the real host name and user name out of recorded data."""
 
-from __future__ import annotations
-
 import getpass
 import socket
 

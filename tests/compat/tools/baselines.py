@@ -1,7 +1,5 @@
 """The recorded baselines: their commits, sources and files."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

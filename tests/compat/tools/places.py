@@ -4,8 +4,6 @@ The repository keeps such dumps for each release. This module uses only public z
 with any release and read them with every later one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

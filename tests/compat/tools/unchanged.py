@@ -1,7 +1,5 @@
 """Remove the recorded files that repeat an earlier baseline, apart from random IDs and times."""
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

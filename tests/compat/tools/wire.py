@@ -1,7 +1,5 @@
 """Record and replay HTTP exchanges with a gateway, and calls to the Redis functions."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import threading

@@ -9,8 +9,6 @@ Add the release and its commit to `baselines.RELEASES`, then run this on the pac
 To record a new format, first add a sample of it to a writer. A release that stores nothing new leaves no files.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

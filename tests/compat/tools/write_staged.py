@@ -1,7 +1,5 @@
 """Record a release's streams, datasets, retained versions and abandoned stages. Called by `write_release`."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Record a dump of every kind of store for a release. Called by `write_release`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Record a release's wire formats: stamps, gateway exchanges, Redis function responses and histories."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

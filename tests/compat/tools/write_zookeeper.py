@@ -1,7 +1,5 @@
 """Record a ZooKeeper snapshot with every kind of lock for a release. Called by `write_release`."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

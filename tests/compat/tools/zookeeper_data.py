@@ -1,7 +1,5 @@
 """Copy the data of one ZooKeeper server to another through its newest snapshot."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from zkfence.testing import LocalEnsemble

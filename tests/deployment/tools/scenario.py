@@ -1,7 +1,5 @@
 """An end-to-end scenario for a secured deployment. All connection settings come from environment variables."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ Three ZooKeeper servers require mutual TLS and SASL, and workers have access onl
 Redis master, a replica and a Sentinel require TLS and an ACL user. No server has a plaintext client port.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

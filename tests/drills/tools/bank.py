@@ -1,7 +1,5 @@
 """The workload of every drill: transfers between accounts under temporary locks, with scheduled retirement."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

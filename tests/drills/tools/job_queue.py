@@ -1,7 +1,5 @@
 """A queue and a supervisor for the worker of docs/start/worker.md, which behave as that page requires."""
 
-from __future__ import annotations
-
 import queue
 import random
 import subprocess

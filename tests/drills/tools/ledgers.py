@@ -1,7 +1,5 @@
 """The bank's data in each kind of store: the balances, and a journal with an entry for each committed transfer."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from contextlib import closing

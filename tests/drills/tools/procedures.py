@@ -1,7 +1,5 @@
 """Running a documented procedure, as an operator who pastes each code block whole."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The workload of the drills for stores that hold values: a job that rewrites one resource of every supported kind."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Iterator

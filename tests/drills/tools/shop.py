@@ -1,7 +1,5 @@
 """The customers and the third parties of examples/orders."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import threading

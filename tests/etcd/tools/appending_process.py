@@ -3,8 +3,6 @@
 It stamps each write right after the read, and sends it without rechecking that it still holds the lock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

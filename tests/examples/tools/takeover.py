@@ -1,7 +1,5 @@
 """A helper that breaks the current holder's lock, to simulate a session expiry during a long pause."""
 
-from __future__ import annotations
-
 import zkfence
 from zkfence._admin._locks import break_lock
 

@@ -1,7 +1,5 @@
 """Stores with fsync disabled, used as negative controls. A valid power loss test must fail for them."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """PostgreSQL and MariaDB backends for the crash tests."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable

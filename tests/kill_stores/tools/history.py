@@ -4,8 +4,6 @@ Each writer has its own log, with lines of ``KIND TOKEN OP ACTION RESOURCE``. ``
 sent, ``=`` immediately after its acknowledgement, ``?`` if its outcome is unknown, and ``!`` if it was rejected.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

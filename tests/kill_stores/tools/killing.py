@@ -1,7 +1,5 @@
 """Repeatedly kill a store under load and check its contents after each kill."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import random

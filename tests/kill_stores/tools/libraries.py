@@ -1,7 +1,5 @@
 """Embedded backends for the crash tests. They have no server, so their writer processes are killed."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sqlite3

@@ -1,7 +1,5 @@
 """Redis and Valkey backends for the crash tests."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 

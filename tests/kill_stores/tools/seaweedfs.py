@@ -1,7 +1,5 @@
 """The SeaweedFS (S3) backend for the crash tests."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 

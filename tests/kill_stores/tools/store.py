@@ -1,7 +1,5 @@
 """Base classes for the stores used in the crash tests."""
 
-from __future__ import annotations
-
 from tests.kill_stores.tools.history import Number
 from tests.kill_stores.tools.writer import Load
 from zkfence_receivers.testing._server import LocalServer

@@ -1,7 +1,5 @@
 """The registry of stores for the crash tests. To add one, subclass `Store` and define its workload and `kill`."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from pathlib import Path

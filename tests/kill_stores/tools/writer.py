@@ -4,8 +4,6 @@ Usage: ``python -m tests.kill_stores.tools.writer SPECIFICATION LOG NUMBER``. Th
 hex.
 """
 
-from __future__ import annotations
-
 import pickle
 import random
 import sys

@@ -3,8 +3,6 @@
 It then exits at EOF.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@ For each ``run TIMES`` line on stdin, every thread acquires the lock that many t
 of JSON, a list of ``[token, held from, held until]`` measured with the system-wide monotonic clock.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

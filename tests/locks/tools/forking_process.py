@@ -1,7 +1,5 @@
 """Worker process for test_fork that forks while holding a lock, with other threads busy. Prints any failures."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@ If PATCHED is ``1``, gevent monkey-patches the standard library. Prints one line
 traceback, or to ``""`` if it passed.
 """
 
-from __future__ import annotations
-
 import sys
 
 if __name__ == "__main__" and sys.argv[3] == "1":

@@ -1,7 +1,5 @@
 """A log of lock holders' activity, stored in ZooKeeper in commit order."""
 
-from __future__ import annotations
-
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoNodeError
 

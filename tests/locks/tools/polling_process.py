@@ -4,8 +4,6 @@ Prints ``holding``, then one line of JSON that records, for each operation, whet
 than the session timeout raised.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Prints ``holding`` or ``waiting`` when it is ready, followed by the progress messages that the test expects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

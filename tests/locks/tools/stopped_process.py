@@ -3,8 +3,6 @@
 Prints the stamp of an unsent write as JSON. After a line on stdin, it attempts a write and prints the outcome.
 """
 
-from __future__ import annotations
-
 import sys
 
 import zkfence

@@ -1,7 +1,5 @@
 """Worker process for test_lost_replies that acquires lock "a", prints the grant as JSON, and holds until EOF."""
 
-from __future__ import annotations
-
 import json
 import sys
 

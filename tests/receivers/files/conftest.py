@@ -3,8 +3,6 @@
 `test_file_systems` and tests/kill_stores cover real disks.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

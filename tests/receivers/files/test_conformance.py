@@ -1,7 +1,5 @@
 """Conformance tests for FileReceiver: with extended attributes, with sidecar files, and with folder resources."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

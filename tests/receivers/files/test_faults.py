@@ -1,7 +1,5 @@
 """FileReceiver under faults: SIGKILL, failing system calls, full disks and fsync errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

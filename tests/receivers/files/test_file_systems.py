@@ -1,7 +1,5 @@
 """FileReceiver on freshly mounted tmpfs, ramfs (no extended attributes), ext4 and overlayfs, including full disks."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

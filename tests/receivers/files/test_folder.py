@@ -1,7 +1,5 @@
 """Folder resources of FileReceiver: several files that share one mark and are changed atomically."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Power loss at every step of a change to a folder resource, simulated with the disk model in `tools.disk`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A file store on a Kubernetes volume with fsGroup."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """FileReceiver rejects links, directories and FIFOs in place of its files, and never modifies a link's target."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

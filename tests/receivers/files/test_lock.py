@@ -1,7 +1,5 @@
 """FileReceiver's per-resource file locks: mutual exclusion, timeouts and cleanup."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

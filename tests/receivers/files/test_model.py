@@ -1,7 +1,5 @@
 """Property test: FileReceiver behaves like MemoryReceiver for any sequence of requests."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Iterator

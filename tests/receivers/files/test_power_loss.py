@@ -4,8 +4,6 @@ A sequence of requests runs on a real directory while its modifying system calls
 `tools.disk` enumerates the possible post-crash states. Each state is written out, and a receiver must recover from it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field

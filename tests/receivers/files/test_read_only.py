@@ -1,7 +1,5 @@
 """Read-only file receivers modify nothing and see the same state as a writer."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """FileReceiver tests, run with marks in extended attributes and in sidecar files."""
 
-from __future__ import annotations
-
 import fcntl
 import gc
 import json

@@ -1,7 +1,5 @@
 """FileReceiver: mark resets and the reset log, stores owned by another user, and asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

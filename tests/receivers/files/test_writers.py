@@ -1,7 +1,5 @@
 """Concurrent writers (threads and processes) on one FileReceiver resource, including writers killed mid-request."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import subprocess

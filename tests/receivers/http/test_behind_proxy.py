@@ -1,7 +1,5 @@
 """HttpReceiver behind a proxy that resends requests or responds itself. The drills repeat this with a real nginx."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 

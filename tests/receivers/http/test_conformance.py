@@ -1,7 +1,5 @@
 """Conformance tests for HttpReceiver, with a file store behind the gateway."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Rejections that are sent before the body was read. A proxy counts a reset connection as a failed gateway."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -1,7 +1,5 @@
 """Fencing in custom FastAPI and Django endpoints."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The gateway's HTTP API, tested with a plain HTTP client."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -1,7 +1,5 @@
 """Lease checks: the gateway verifies with ZooKeeper that the sender still holds its lock."""
 
-from __future__ import annotations
-
 import functools
 import os
 import threading

@@ -1,7 +1,5 @@
 """HttpReceiver behavior that the conformance tests do not cover."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

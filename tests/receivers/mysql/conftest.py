@@ -1,7 +1,5 @@
 """Fixture that creates a per-test database on the shared server."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

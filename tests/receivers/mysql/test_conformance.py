@@ -1,7 +1,5 @@
 """Conformance tests for MySQLReceiver."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

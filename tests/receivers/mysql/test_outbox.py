@@ -1,7 +1,5 @@
 """Outbox tests specific to MariaDB and MySQL. The shared tests are in ``tests/receivers/outbox``."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkfence_receivers import Outbox, OutboxEntry, ReceiverError, StoreFailed, TransactionEnded, UnsafeStore

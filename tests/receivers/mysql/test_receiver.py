@@ -1,7 +1,5 @@
 """MySQL-specific receiver tests: resource names, server settings, URLs and connections."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any

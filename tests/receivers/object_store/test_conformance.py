@@ -1,7 +1,5 @@
 """Conformance tests for ObjectStoreReceiver on obstore's MemoryStore, Azurite and a fake Google Cloud Storage."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Fixture that creates a per-test database for each store that supports an outbox."""
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 

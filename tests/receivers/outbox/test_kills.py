@@ -3,8 +3,6 @@
 Every committed entry must take effect exactly once on a server that deduplicates by idempotency key.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The outbox relay under load: fair scheduling, poison entries and linear query cost."""
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Fixtures for the tests that use a per-test schema on the shared server."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

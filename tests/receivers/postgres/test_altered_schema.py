@@ -1,7 +1,5 @@
 """An administrator's change that would disable marks or floors is rejected, and never silent."""
 
-from __future__ import annotations
-
 import re
 
 import psycopg

@@ -1,7 +1,5 @@
 """Conformance tests for PostgresReceiver, sync and async."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

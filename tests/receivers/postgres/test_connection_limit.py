@@ -1,7 +1,5 @@
 """A receiver created from a connection string opens at most ``max_connections`` and queues further requests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

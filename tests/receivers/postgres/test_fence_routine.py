@@ -1,7 +1,5 @@
 """``SELECT zkfence.fence(resource, stamp)``: the admission rule for clients without a receiver."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Marks and floors survive a move to another database, and their loss is never silent."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from concurrent.futures import ThreadPoolExecutor

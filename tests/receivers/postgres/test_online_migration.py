@@ -1,7 +1,5 @@
 """The migration upgrades the schemas of earlier releases while workers and outbox relays use them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """PostgreSQL-specific outbox tests. The shared tests are in ``tests/receivers/outbox``."""
 
-from __future__ import annotations
-
 import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.orm import Session

@@ -1,7 +1,5 @@
 """A protected table rejects every change whose transaction has not passed the fence for the row's resource."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Protection changes nothing else: session state, readiness probes and the spelling of keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cli.tools.receiver_command import run

@@ -1,7 +1,5 @@
 """PostgresReceiver: schema, server requirements and connection poolers."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

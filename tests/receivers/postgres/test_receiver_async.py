@@ -2,8 +2,6 @@
 
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

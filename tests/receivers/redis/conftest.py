@@ -1,7 +1,5 @@
 """Redis fixtures. Each module gets its own server, because tests reconfigure it, replace its library and kill it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The Lua admission rule, called directly and compared with the shared test vectors and with `admit`."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """RedisReceiver on Redis Cluster and behind Sentinel: routing, slot migration and failover."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

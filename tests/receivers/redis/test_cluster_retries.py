@@ -1,7 +1,5 @@
 """Retries on Redis Cluster. One node is enough for them, so unlike ``test_cluster.py``, this is in the first tier."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Conformance tests for RedisReceiver: functions and scripts, Redis and Valkey, sync and async."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """RedisReceiver's handling of lost responses and server errors."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pickle

@@ -1,7 +1,5 @@
 """Pipelines that change part of a large key stay atomic without copying the key."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Loading and upgrading the Redis function library, the script fallback, replicas and resets."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

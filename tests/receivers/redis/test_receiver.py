@@ -1,7 +1,5 @@
 """RedisReceiver: key names, client options, mark persistence and foreign data."""
 
-from __future__ import annotations
-
 import os
 import tracemalloc
 from collections.abc import Iterator

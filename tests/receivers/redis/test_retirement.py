@@ -1,7 +1,5 @@
 """Mark retirement on Redis: deleting marks, enforcing floors, and the preconditions for retiring."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """RedisReceiver rejects servers whose durability settings are unsafe or hidden, but still reads from them."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Conformance tests for S3Receiver on SeaweedFS and moto."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

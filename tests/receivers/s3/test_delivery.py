@@ -1,7 +1,5 @@
 """S3Receiver resolves lost, late, wrong and duplicate responses by rereading the pointer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 

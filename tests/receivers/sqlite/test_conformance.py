@@ -1,7 +1,5 @@
 """Conformance tests for SqliteReceiver, sync and async."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import resource as limits

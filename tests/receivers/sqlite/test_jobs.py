@@ -1,7 +1,5 @@
 """``store.transaction()``: a claim and the user's SQL in one commit, for one or several resources."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkfence_receivers import SqliteReceiver, StaleToken, Stamp

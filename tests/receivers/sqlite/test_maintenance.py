@@ -1,7 +1,5 @@
 """Dropped tables and replaced files make requests fail, instead of admitting stale holders or losing commits."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import sqlite3

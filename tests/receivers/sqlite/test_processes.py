@@ -1,7 +1,5 @@
 """SqliteReceiver with stopped, killed and forked processes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Read-only SQLite receivers create no files and see every commit."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

@@ -2,8 +2,6 @@
 
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A reduced conformance run for an additional client of an already tested store."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkfence_receivers.conformance import ReceiverConformance

@@ -4,8 +4,6 @@ Reads commands from stdin. ``append N`` appends N lines to each and prints ``don
 ``hold`` reads both, prints ``holding``, and writes after the next input line, even if the locks were lost.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sys

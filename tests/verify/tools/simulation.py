@@ -4,8 +4,6 @@ Sessions expire unnoticed, requests are delayed and responses are lost. The resu
 given store is buggy.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """Reports how many of the namespace's epochs are used, and estimates when they will run out."""
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The result type of ``zkfence check``, and a helper that runs a check in the background."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future

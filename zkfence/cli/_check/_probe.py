@@ -1,7 +1,5 @@
 """Sends ZooKeeper's four-letter commands to one address, and diagnoses network and TLS failures."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Checks each ZooKeeper server's availability, latency and settings, and the quorum."""
 
-from __future__ import annotations
-
 import re
 import socket
 import statistics

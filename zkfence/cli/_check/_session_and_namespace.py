@@ -1,7 +1,5 @@
 """Checks the session, namespace, permissions and clocks from a worker's point of view."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence

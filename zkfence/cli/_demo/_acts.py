@@ -1,7 +1,5 @@
 """The demo's four scenarios, called acts, and their expected outcomes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """``zkfence demo``: its options, the loop over the acts and the exit status."""
 
-from __future__ import annotations
-
 import json
 import logging
 import tempfile

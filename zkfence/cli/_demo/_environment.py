@@ -1,7 +1,5 @@
 """Sets up and cleans up the demo's ZooKeeper, store and workspace."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The demo's events and verdicts, and the reporter interface that receives them."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Defers signals and timeouts to the points where the demo can clean up safely."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

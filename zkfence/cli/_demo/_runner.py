@@ -1,7 +1,5 @@
 """Drives the two workers through the steps of an act, and records the events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

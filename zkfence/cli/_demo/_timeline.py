@@ -1,7 +1,5 @@
 """Renders the demo as a timeline in the terminal."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Acquires the lock, claims the resource and builds the command's environment."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The signals that ``zkfence run`` forwards, and the detection of shutdown requests."""
 
-from __future__ import annotations
-
 import math
 import signal
 import time

@@ -1,7 +1,5 @@
 """Passes systemd's socket activation and watchdog on from the launcher to the command."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -6,8 +6,6 @@ in code that does not use zkfence. To keep that code working, `Hooks.contained` 
 raising it. `Hooks.require` raises it later, in the ``transaction()`` blocks that depend on the hooks.
 """
 
-from __future__ import annotations
-
 import functools
 import traceback
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Conformance tests that compare a receiver with the admission rule, using test vectors and random requests."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import ClassVar, Final

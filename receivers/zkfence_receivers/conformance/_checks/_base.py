@@ -1,7 +1,5 @@
 """The base class and fixtures of the test groups."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """The ``bench`` fixture's class, which opens receivers and provides common assertions."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Conformance tests for claiming, reading, writing, deleting and adopting."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

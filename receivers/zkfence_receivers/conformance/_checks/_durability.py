@@ -1,7 +1,5 @@
 """Conformance tests for crash recovery, mark format versions and resets."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Conformance tests for stale holders, token comparison and lock pinning."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Conformance tests for invalid tokens, stamps, payloads and names."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Conformance tests for concurrent clients: line-by-line interleaving, threads, processes and crashes."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """Conformance tests for read locks and for ``size``."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from ...words import Mode, ReadOnlyStamp, StaleToken, Unfenced

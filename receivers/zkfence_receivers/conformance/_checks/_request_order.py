@@ -1,7 +1,5 @@
 """Conformance tests for duplicate, delayed and failed requests."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 

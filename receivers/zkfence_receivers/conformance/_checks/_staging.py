@@ -1,7 +1,5 @@
 """Conformance tests for streams, snapshots and datasets."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """The public test class, which combines all test groups."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """What the set-up pages share: running their blocks, and the certificates."""
 
-from __future__ import annotations
-
 import shlex
 import tempfile
 from functools import cache

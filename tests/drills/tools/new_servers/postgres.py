@@ -1,7 +1,5 @@
 """PostgreSQL as setup-postgres.md builds it."""
 
-from __future__ import annotations
-
 import re
 
 import psycopg

@@ -1,7 +1,5 @@
 """Redis as setup-redis.md builds it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The worker's machine and file store, as worker.md builds them."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The operator's shell on a worker's machine, from which the runbooks reach both ZooKeeper and the store."""
 
-from __future__ import annotations
-
 import re
 
 from ..procedures import code_blocks, inline_code

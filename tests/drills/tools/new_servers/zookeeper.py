@@ -1,7 +1,5 @@
 """ZooKeeper as setup-zookeeper.md builds it."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import socket

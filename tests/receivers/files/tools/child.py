@@ -1,7 +1,5 @@
 """Subprocess for the FileReceiver lock tests: ``child.py COMMAND ROOT ARGUMENTS…``."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

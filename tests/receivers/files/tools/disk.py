@@ -4,8 +4,6 @@ After a power loss, any subset of a directory's unsynced entry changes may have 
 old content, its new content, or half of the new content. If a directory's own entry is lost, so are its files.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections import defaultdict

@@ -6,8 +6,6 @@ effect. *warm*: the interrupted receiver made all earlier changes, so it uses it
 applied request, and otherwise prints the number of interruptions.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -4,8 +4,6 @@ Run it under ``unshare --mount`` (with ``--map-root-user`` if not root), so that
 reason and exits with status 77 if the file system cannot be mounted.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The equivalent of `file_steps` for folder resources: ``folder_steps.py kill|fail[-warm] xattr|sidecar``."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

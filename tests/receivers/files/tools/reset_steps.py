@@ -3,8 +3,6 @@
 Afterwards, either the mark is unchanged and nothing is logged, or the mark is lowered and the reset is logged once.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

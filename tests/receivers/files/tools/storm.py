@@ -4,8 +4,6 @@ A timer interrupts the main thread at random times with a handler that raises. T
 lock leaks, or if the resource does not match the last request.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -7,8 +7,6 @@
 the number of acknowledgements.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

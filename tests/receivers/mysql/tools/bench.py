@@ -1,7 +1,5 @@
 """A per-test database and helpers for MySQLReceiver tests."""
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import Iterator

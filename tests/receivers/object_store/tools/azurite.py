@@ -1,7 +1,5 @@
 """Test server wrapper for Azurite, Microsoft's Azure Blob Storage emulator."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hmac

@@ -4,8 +4,6 @@ The available emulators ignore preconditions on the XML API. Tests with this fak
 response handling, not the behavior of the real service.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Adapters for the databases that support an outbox, shared by the tests and their subprocesses."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from abc import ABC, abstractmethod

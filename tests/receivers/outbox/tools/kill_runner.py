@@ -4,8 +4,6 @@ Each worker locks a random order and inserts its next numbers into both the ``nu
 last kill, the relays drain the outbox.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """One asynchronous interface to the blocking and asyncio receivers, on each kind of connection source."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

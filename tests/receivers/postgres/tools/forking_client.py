@@ -3,8 +3,6 @@
 Prints the backend PID of the receiver's connection before the fork, in the child, and in the parent afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Shared helpers for the tests of the fence routine and protected tables."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

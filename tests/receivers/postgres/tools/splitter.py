@@ -1,7 +1,5 @@
 """A proxy that splits reads from writes, as Pgpool-II does. Both servers must trust their clients."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

@@ -1,7 +1,5 @@
 """A server paired with a user whose permissions make the receiver use either functions or scripts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

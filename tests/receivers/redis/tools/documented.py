@@ -1,7 +1,5 @@
 """The ACL user that docs/stores/redis.md recommends for workers, created by running the snippet on that page."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

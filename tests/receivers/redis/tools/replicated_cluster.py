@@ -1,7 +1,5 @@
 """A Redis Cluster in which every master has one replica."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any

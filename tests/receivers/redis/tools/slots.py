@@ -1,7 +1,5 @@
 """Helper for migrating a hash slot between cluster nodes."""
 
-from __future__ import annotations
-
 from tests.tools.waiting import eventually
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster
 

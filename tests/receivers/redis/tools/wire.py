@@ -1,7 +1,5 @@
 """Direct calls to core.lua through plain redis-py, bypassing the receiver."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Subprocess scenarios for the SQLite tests: ``scenarios.py SCENARIO PATH``."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
