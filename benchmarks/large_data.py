@@ -25,6 +25,7 @@ from zkfence_receivers._versions._receiver import VersionedReceiver
 from zkfence_receivers.testing import LocalS3
 
 from ._common._arguments import count, list_of
+from ._common._disk import use_disk
 from ._common._machine import describe
 
 if TYPE_CHECKING:
@@ -170,4 +171,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    use_disk()
     main()

@@ -12,6 +12,7 @@ from typing import Final
 
 from rich.console import Console
 
+from ._common._disk import use_disk
 from ._locks import _curator, _machine_info, _page, _plot, _table
 from ._locks._contender import CURATOR, Contender
 from ._locks._options import Options
@@ -90,4 +91,5 @@ def _write_files(options: Options, measured: Sequence[Results], facts: Mapping[s
 
 
 if __name__ == "__main__":
+    use_disk()
     sys.exit(main())

@@ -19,6 +19,7 @@ from rich.console import Console
 from rich.progress import Progress
 
 from ._common._arguments import count, seconds
+from ._common._disk import use_disk
 from ._common._link import slow_link
 from ._common._machine import describe
 from ._common._summary import Summary
@@ -103,4 +104,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    use_disk()
     sys.exit(main())

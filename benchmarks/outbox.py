@@ -24,6 +24,7 @@ from zkfence.testing import LocalMariaDB, LocalPostgres, MemoryZooKeeper
 from zkfence_receivers import MySQLReceiver, Outbox, OutboxEntry, PostgresReceiver, SqliteReceiver
 
 from ._common._arguments import count
+from ._common._disk import use_disk
 from ._common._machine import describe
 
 _SERVERS: Final = {"postgres": LocalPostgres, "mariadb": LocalMariaDB, "sqlite": tempfile.TemporaryDirectory}
@@ -121,4 +122,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    use_disk()
     raise SystemExit(main())
