@@ -4,8 +4,6 @@ Measures CPU time in microseconds per uncontended lock cycle and per write to an
 no listener, a no-op listener and `zkfence.telemetry`. The minimum is reported, because noise only adds time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

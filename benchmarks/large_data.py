@@ -1,7 +1,5 @@
 """Benchmark streams against plain copies, and time dataset commits: ``python -m benchmarks.large_data``."""
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os
@@ -18,11 +16,13 @@ from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from rich.console import Console
+lazy import boto3
 
 from zkfence_receivers import FileReceiver, Stamp, Token
 from zkfence_receivers._files._directory import sync_path
 from zkfence_receivers._versions._receiver import VersionedReceiver
 from zkfence_receivers.testing import LocalS3
+lazy from zkfence_receivers import S3Receiver
 
 from ._common._arguments import count, list_of
 from ._common._disk import use_disk
@@ -50,8 +50,6 @@ class Location:
     endpoint: str = ""
 
     def client(self) -> S3Client:
-        import boto3
-
         session = boto3.Session("local", "local", region_name="us-east-1")
         client: S3Client = session.client("s3", endpoint_url=self.endpoint)
         return client
@@ -59,8 +57,6 @@ class Location:
     def store(self) -> VersionedReceiver:
         if not self.endpoint:
             return FileReceiver(self.name)
-        from zkfence_receivers import S3Receiver
-
         return S3Receiver(self.client(), self.name, durability="asserted")
 
 

@@ -3,8 +3,6 @@
 See docs/internals/benchmarks.md for the method and the output format.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Fails if the number of ZooKeeper nodes, the number of marks or the workers' memo
 with kazoo. See docs/internals/benchmarks.md for the method.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

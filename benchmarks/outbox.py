@@ -5,8 +5,6 @@ backlog to both and drains it with a ``send`` that does nothing, in alternating 
 startup and its first scan, which is also shown as the delay of the first entry. Figures are medians over the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sqlite3

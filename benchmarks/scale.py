@@ -3,8 +3,6 @@
 See docs/internals/benchmarks.md for the method and the output format.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import io

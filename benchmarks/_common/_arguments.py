@@ -1,7 +1,5 @@
 """Argument types for argparse."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 

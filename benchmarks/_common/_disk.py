@@ -1,7 +1,5 @@
 """The disk that holds the temporary files, and so the data of every server."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

@@ -1,16 +1,13 @@
 """A loopback TCP proxy that adds latency, so that the number of round trips dominates the measured time."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from functools import partial
-from typing import TypeAlias
 
-Delay: TypeAlias = Callable[[], float]  # returns seconds
+type Delay = Callable[[], float]  # returns seconds
 
 
 def slow_link(port: int, round_trip: float) -> AbstractContextManager[str]:

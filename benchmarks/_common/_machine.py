@@ -1,7 +1,5 @@
 """Information about the machine and the source revision being benchmarked."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -1,7 +1,5 @@
 """Summary statistics across benchmark rounds."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass

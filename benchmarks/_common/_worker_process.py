@@ -1,7 +1,5 @@
 """Control of benchmark worker subprocesses over stdin and stdout."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Compares rates in short alternating slices, so that every side sees the same noise."""
 
-from __future__ import annotations
-
 import math
 import random
 import time

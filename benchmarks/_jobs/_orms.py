@@ -1,7 +1,5 @@
 """The jobs on accounts, through SQLAlchemy, Django and asyncio. The unfenced side uses the same interface."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from typing import Any

@@ -1,7 +1,5 @@
 """The lock implementations being compared."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Building and launching the Java worker for Curator, using Debian's jars."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Information about the machine and the versions of the compared libraries."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from importlib.metadata import version

@@ -1,7 +1,5 @@
 """Command-line options of the lock benchmark."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from dataclasses import dataclass

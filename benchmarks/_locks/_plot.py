@@ -1,7 +1,5 @@
 """Self-contained HTML plot of the results."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Baseline lock that sends only the minimum requests over a raw socket. It has no tokens or fault tolerance."""
 
-from __future__ import annotations
-
 from ._wire import Connection
 
 

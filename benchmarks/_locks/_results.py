@@ -1,7 +1,5 @@
 """Measurements of the lock benchmark and the statistics derived from them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

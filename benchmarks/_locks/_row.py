@@ -1,7 +1,5 @@
 """The lock usage scenarios, one per row of the results table."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Benchmark loop that measures every implementation in every scenario, rotating their order between rounds."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress

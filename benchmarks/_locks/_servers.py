@@ -1,7 +1,5 @@
 """The ZooKeeper ensemble shared by all benchmarked implementations."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass
 from types import TracebackType

@@ -1,7 +1,5 @@
 """Markdown rendering of the results, for both the terminal and the documentation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from textwrap import fill
 

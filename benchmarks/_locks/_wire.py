@@ -1,7 +1,5 @@
 """Minimal blocking ZooKeeper client for the baseline lock. See zookeeper.jute for the wire format."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import Final

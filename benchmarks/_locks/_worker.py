@@ -23,8 +23,6 @@ WORKERS is always 1 for a Python worker. CuratorWorker.java runs several workers
 The response is a line of JSON with the elapsed time and the duration of each acquire, in seconds, for each worker.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import random
@@ -33,7 +31,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
-from typing import Final, TypeAlias
+from typing import Final
 
 import redis
 from kazoo.client import KazooClient
@@ -47,7 +45,7 @@ from ._raw import RawLock
 from ._row import POOL
 from ._wire import Connection
 
-MakeLock: TypeAlias = Callable[[str], AbstractContextManager[object]]
+type MakeLock = Callable[[str], AbstractContextManager[object]]
 
 _PACE: Final = 0.1  # seconds
 _OWN: Final = uuid.uuid4().hex

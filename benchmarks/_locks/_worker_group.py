@@ -1,7 +1,5 @@
 """The workers of one lock implementation. They start on first use and keep their sessions across scenarios."""
 
-from __future__ import annotations
-
 import statistics
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Comparison of storage and memory use after 10% of the orders and after all of them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """A simulated shop with stores, order-processing workers and background cleanup."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import threading

@@ -3,8 +3,6 @@
 Each input line is ``START STOP``, a range of orders. The response is a line of JSON with the resident memory in KiB.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

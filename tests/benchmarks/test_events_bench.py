@@ -1,7 +1,5 @@
 """Smoke test for `python -m benchmarks.events`."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.events import main

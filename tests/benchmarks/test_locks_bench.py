@@ -1,7 +1,5 @@
 """Tests for the options, statistics and output of the lock benchmark. Performance is not asserted."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for updating the documentation with `make bench-locks ARGS="--save"`, using fake results."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Smoke test for `python -m benchmarks.outbox`."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.outbox import main

@@ -1,7 +1,5 @@
 """Tests for the output of the scaling benchmark. Actual growth rates are not asserted."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from types import SimpleNamespace
