@@ -7,6 +7,7 @@ import logging
 
 import pymysql
 import pytest
+from django.db import OperationalError
 
 from zkfence_receivers import StaleToken, TransactionEnded
 
@@ -137,3 +138,20 @@ def test_pooled_connection_commits_after_an_interrupt_at_the_start_of_a_block(db
     orm.add(4)
     orm.end("commit")
     assert set(db.things) == {1, 2, 3, 4}
+
+
+@only(Django)
+@pytest.mark.parametrize("was_idle", [False, True])
+def test_block_reconnects_after_a_failure_while_django_set_up_its_connection(db, orm, monkeypatch, was_idle):
+    def fail(_):
+        raise OperationalError("the connection was lost")
+
+    if was_idle:  # the block then fails to begin, reconnects, and fails again
+        orm.session.ensure_connection()
+    monkeypatch.setattr(orm.session, "_set_autocommit", fail)
+    with pytest.raises(OperationalError), orm.job({"r": Grant(7)}):
+        pytest.fail("the block must not run")
+    monkeypatch.undo()
+    with orm.job({"r": Grant(8)}):
+        orm.add(2)
+    assert set(db.things) == {1, 2}
