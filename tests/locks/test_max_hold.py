@@ -263,3 +263,13 @@ def test_release_and_limit_can_delete_the_node_concurrently(limited, zk, monkeyp
             assert not zk.exists(grant.path)
         if next(events) <= point:
             break
+
+
+def test_wait_that_no_term_can_outlast_is_logged(limited, caplog):
+    leadership = Leadership(limited("2m"))
+    for term in leadership:
+        with term:
+            leadership.stop()
+            assert [term.lasts(each) for each in (60, math.inf, 300)] == [False] * 3
+    eventually(lambda: "lasts(300) is always false" in caplog.text, "the warning")
+    assert caplog.text.count("is always false") == 1

@@ -35,6 +35,7 @@ class Term(TermBase[Grant]):
         Returns false as soon as the leadership is stopped, the lock is lost or its deadline is near. In the last case,
         about a tenth of the session timeout, or of the lock's ``max_hold`` if that is shorter, is left to finish.
         """
+        self._check_wait(seconds)
         return not _wait_until(self._has_ended, seconds)
 
     def __enter__(self) -> Grant:

@@ -1,5 +1,6 @@
 """Stop and loss conditions shared by blocking and asyncio leader election."""
 
+import math
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -36,9 +37,9 @@ class LeadershipBase:
 
 
 class TermBase[G: GrantBase]:
-    def __init__(self, grant: G, is_told: Callable[[], bool]) -> None:  # the name is part of the public signature
+    def __init__(self, grant: G, should_stop: Callable[[], bool]) -> None:
         self.grant: Final = grant
-        self._should_stop = is_told
+        self._should_stop = should_stop
         grace = min(grant._holding.session.session_timeout, grant._holding.max_hold) * _GRACE_SHARE
         self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling and an early loss warning
         self._is_ended = False
@@ -47,6 +48,10 @@ class TermBase[G: GrantBase]:
         """Return whether the term has ended. It never resumes, because the leader may already have stopped working."""
         self._is_ended = self._is_ended or self._should_stop() or self.grant.remaining() <= self._grace_period
         return self._is_ended
+
+    def _check_wait(self, seconds: float) -> None:
+        if math.inf > seconds >= (limit := self.grant._holding.max_hold) - self._grace_period:
+            _log.warning("lasts(%g) is always false, because max_hold ends each term within %g s", seconds, limit)
 
     def _is_loss(self, error: BaseException | None) -> bool:
         """Return whether ``error`` only reports the loss of this term's grant. Call it before the release."""
