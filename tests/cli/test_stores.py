@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
@@ -263,13 +264,12 @@ def test_malformed_address_does_not_leak_password(address: str) -> None:
     assert (result.status, "%40" in result.stderr, "s3cret" in result.stderr) == (1, True, False)
 
 
-def test_missing_obstore_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "obstore", None)
-    monkeypatch.delitem(sys.modules, "zkfence_receivers._object_store._obstore", raising=False)
-    monkeypatch.delattr("zkfence_receivers._object_store._obstore", raising=False)
-    monkeypatch.setenv("GOOGLE_BEARER_TOKEN", "local")  # prevents a credential lookup
-    result = run("check", "gs://bucket/prefix", "--json")
-    assert (result.status, "zkfence[objects]" in result.stderr) == (1, True)
+@pytest.mark.slow
+def test_missing_obstore_error_names_extra() -> None:
+    program = "import sys; sys.modules['obstore'] = None; from zkfence.cli import main; main()"
+    command = [sys.executable, "-c", program, "receiver", "check", "gs://bucket/prefix", "--json"]
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert (result.returncode, "zkfence[objects]" in result.stderr, "Traceback" in result.stderr) == (1, True, False)
 
 
 @pytest.mark.parametrize("url", ["s3://bucket", "s3:///prefix"])
