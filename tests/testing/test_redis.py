@@ -3,6 +3,7 @@
 import os
 import signal
 import socket
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -184,10 +185,10 @@ def test_executable_is_configurable(monkeypatch: pytest.MonkeyPatch, tmp_path: P
         assert (server.folder / "log").read_text().startswith("my own\n")
 
 
-def test_missing_redis_py_error_names_extra(server: LocalRedis, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "redis", None)
-    with pytest.raises(ImportError, match=r"zkfence\[redis\]"):
-        server.client()
+def test_missing_redis_py_error_names_extra() -> None:
+    program = "import sys; sys.modules['redis'] = None; import zkfence.testing as t; t.LocalRedis().client()"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert "zkfence[redis]" in done.stderr.splitlines()[-1]
 
 
 def test_start_succeeds_if_server_stalls_after_first_response(monkeypatch: pytest.MonkeyPatch) -> None:
