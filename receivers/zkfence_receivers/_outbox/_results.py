@@ -1,8 +1,11 @@
 """Recognizing the failures that an outbox's ``send`` returns instead of raising them."""
 
 import inspect
+from collections import OrderedDict, defaultdict, deque
 from concurrent.futures import Future, wait
+from itertools import chain, starmap
 from operator import is_
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final
 
 # The fields in which AWS reports a failure despite status 200.
@@ -10,6 +13,11 @@ _AWS_FAILURES: Final = (
     *("FailedEntryCount", "FailedRecordCount", "FailedPutCount"),  # EventBridge, Kinesis, Firehose
     *("Failed", "FunctionError", "UnprocessedItems", "Errors"),  # SQS and SNS, Lambda, DynamoDB, S3's DeleteObjects
 )
+# Other subclasses of list and dict are a library's own objects, and iterating over one could send requests.
+_COLLECTIONS: Final = (list, set, frozenset, deque, dict, defaultdict, OrderedDict)
+_BASE_CLASSES: Final[tuple[type, ...]] = (tuple, type({}.values()))
+# Not every iterator, because a library's response can be one, as urllib's is.
+_LAZY: Final = (GeneratorType, AsyncGeneratorType, map, filter, zip, enumerate, chain, starmap)
 
 
 def result_of(response: object, enclosing: tuple[int, ...] = ()) -> object:
@@ -23,19 +31,18 @@ def result_of(response: object, enclosing: tuple[int, ...] = ()) -> object:
         return kind.get(response, timeout=30)
     _reject_unfinished(response)
     _reject_failure(response)
-    # Subclasses of list and dict are a library's own objects, and iterating over one could send requests.
-    if (kind in (list, set, dict) or isinstance(response, tuple)) and id(response) not in enclosing:
+    if (kind in _COLLECTIONS or isinstance(response, _BASE_CLASSES)) and id(response) not in enclosing:
         return _results_of(response, (*enclosing, id(response)))
     return response
 
 
 def _results_of(collection: Any, enclosing: tuple[int, ...]) -> object:
-    parts = list(collection.values() if type(collection) is dict else collection)
+    parts = list(collection.values() if isinstance(collection, dict) else collection)
     wait([each for each in parts if isinstance(each, Future)])  # a retry must not overlap the rest of this attempt
     results = [result_of(each, enclosing) for each in parts]
     if all(map(is_, results, parts, strict=True)):
         return collection
-    return dict(zip(collection, results, strict=True)) if type(collection) is dict else results
+    return dict(zip(collection, results, strict=True)) if isinstance(collection, dict) else results
 
 
 def _reject_unfinished(response: object) -> None:
@@ -43,8 +50,8 @@ def _reject_unfinished(response: object) -> None:
         raise TypeError("send() returned an awaitable, so nothing was sent: wrap the call in asyncio.run()")
     if inspect.isawaitable(response) or hasattr(type(response), "add_errback"):  # its call may be in flight
         raise TypeError("send() returned an awaitable, so the outcome is unknown: wait for its result inside send()")
-    if inspect.isgenerator(response) or inspect.isasyncgen(response) or isinstance(response, map):
-        raise TypeError("send() returned a generator or map, whose code has not run: return a response, or a list")
+    if isinstance(response, _LAZY):
+        raise TypeError("send() returned an iterator, whose calls may not have run: return a response, or a list")
 
 
 def _reject_failure(response: object) -> None:
