@@ -65,6 +65,7 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
     environments = [None, environment_for(sources_of(LAST_RELEASE, tmp_path / "old"))]
     kind, hosts = type(env.database).__name__.lower(), zkfence_ensemble.hosts + zkfence_namespace
     keys_of, skipped, paused = {f"order-{number}": [] for number in range(12)}, set(), {}
+    overdue = set()  # skipped so slowly that a relay may have loaded them, as skip() has reported
 
     def start(index):
         command = [sys.executable, RELAY, kind, env.database.address, hosts, log, str(chance.random())]
@@ -84,6 +85,9 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
         try:
             env.outbox.skip(*keys)
         except ReceiverError as error:
+            if "may still send it" in str(error):
+                overdue.update(keys)
+                return
             assert "Nothing was changed" in str(error)  # noqa: PT017
             counts["refused skips"] += 1
             return
@@ -137,8 +141,8 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
         kill(0)
         kill(1)
 
-    late = check_log(log.read_text().splitlines(), keys_of, skipped)
+    late = check_log(log.read_text().splitlines(), keys_of, skipped | overdue)
     marked = env.sql("SELECT o.key FROM {outbox} AS o WHERE substr(error, 1, 9) = '[skipped]'")
-    assert {str(key) for (key,) in marked} == skipped != set()
+    assert {str(key) for (key,) in marked} - overdue == skipped - overdue != set()
     assert env.database.count("due IS NULL") == sum(map(len, keys_of.values()))
     print(f"{sum(map(len, keys_of.values()))} entries, {len(skipped)} skipped, {late} late calls, {dict(counts)}")
