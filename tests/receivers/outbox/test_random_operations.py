@@ -16,7 +16,7 @@ import pytest
 
 from tests.compat.tools.baselines import LAST_RELEASE, environment_for, sources_of
 from tests.tools.waiting import eventually
-from zkfence_receivers import ReceiverError
+from zkfence_receivers import ReceiverError, StoreBusy
 
 from ..postgres.tools.bench import Grant
 from .test_outbox import env
@@ -88,7 +88,7 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
             if "may still send it" in str(error):
                 overdue.update(keys)
                 return
-            assert "Nothing was changed" in str(error)  # noqa: PT017
+            assert "nothing was changed" in str(error).lower()  # noqa: PT017
             counts["refused skips"] += 1
             return
         skipped.update(keys)
@@ -98,7 +98,8 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
     def operate():
         failed = [each.key for each in env.outbox.status().failures]
         if failed and chance.random() < 0.3:
-            counts["retries"] += env.outbox.retry(chance.choice([*failed, None]))
+            with contextlib.suppress(StoreBusy):  # InnoDB's choice in a deadlock with a relay
+                counts["retries"] += env.outbox.retry(chance.choice([*failed, None]))
         elif keys := failed or [key for keys in keys_of.values() for key in keys[-1:]]:
             skip(*chance.sample(keys, min(len(keys), chance.choice([1, 1, 2]))))
 
