@@ -1,11 +1,12 @@
 """Recognizing the failures that an outbox's ``send`` returns instead of raising them."""
 
 import inspect
-from collections import OrderedDict, defaultdict, deque
+from collections import ChainMap, OrderedDict, UserDict, UserList, defaultdict, deque
+from collections.abc import Mapping, MappingView
 from concurrent.futures import Future, wait
 from itertools import chain, starmap
 from operator import is_
-from types import AsyncGeneratorType, GeneratorType
+from types import AsyncGeneratorType, GeneratorType, MappingProxyType
 from typing import Any, Final
 
 # The fields in which AWS reports a failure despite status 200.
@@ -14,8 +15,10 @@ _AWS_FAILURES: Final = (
     *("Failed", "FunctionError", "UnprocessedItems", "Errors"),  # SQS and SNS, Lambda, DynamoDB, S3's DeleteObjects
 )
 # Other subclasses of list and dict are a library's own objects, and iterating over one could send requests.
-_COLLECTIONS: Final = (list, set, frozenset, deque, dict, defaultdict, OrderedDict)
-_BASE_CLASSES: Final[tuple[type, ...]] = (tuple, type({}.values()))
+_COLLECTIONS: Final = (
+    *(list, set, frozenset, deque, UserList),
+    *(dict, frozendict, defaultdict, OrderedDict, ChainMap, UserDict, MappingProxyType),
+)
 # Not every iterator, because a library's response can be one, as urllib's is.
 _LAZY: Final = (GeneratorType, AsyncGeneratorType, map, filter, zip, enumerate, chain, starmap)
 
@@ -31,18 +34,19 @@ def result_of(response: object, enclosing: tuple[int, ...] = ()) -> object:
         return kind.get(response, timeout=30)
     _reject_unfinished(response)
     _reject_failure(response)
-    if (kind in _COLLECTIONS or isinstance(response, _BASE_CLASSES)) and id(response) not in enclosing:
+    if (kind in _COLLECTIONS or isinstance(response, tuple | MappingView)) and id(response) not in enclosing:
         return _results_of(response, (*enclosing, id(response)))
     return response
 
 
 def _results_of(collection: Any, enclosing: tuple[int, ...]) -> object:
-    parts = list(collection.values() if isinstance(collection, dict) else collection)
+    values = collection.values() if isinstance(collection, Mapping) else ()
+    parts = [*values, *collection]  # keys too, as in {pool.submit(post, url): url}
     wait([each for each in parts if isinstance(each, Future)])  # a retry must not overlap the rest of this attempt
     results = [result_of(each, enclosing) for each in parts]
     if all(map(is_, results, parts, strict=True)):
         return collection
-    return dict(zip(collection, results, strict=True)) if isinstance(collection, dict) else results
+    return dict(zip(collection, results, strict=False)) if values else results
 
 
 def _reject_unfinished(response: object) -> None:
