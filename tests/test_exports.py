@@ -128,6 +128,17 @@ def test_missing_extra_error_names_the_extra() -> None:
     }
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("package", ["zkfence_receivers", "zkfence_receivers.aio"])
+@pytest.mark.parametrize(("driver", "extra"), [("redis", "redis"), ("psycopg", "postgres"), ("pymysql", "mysql")])
+def test_url_of_a_store_without_its_driver_names_the_extra(package, driver, extra):
+    program = (
+        f"import sys, {package}; sys.modules[{driver!r}] = None; {package}.open_receiver('{extra}://127.0.0.1:1/0')"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert f"pip install 'zkfence[{extra}]'" in done.stderr
+
+
 DRIVERS = ["_sqlite3", "boto3", "botocore", "obstore", "psycopg", "psycopg_pool", "pymysql", "redis", "starlette"]
 WITHOUT_DRIVERS = f"""
 import sys

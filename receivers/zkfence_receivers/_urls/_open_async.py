@@ -55,9 +55,10 @@ def _open_postgres(url: StoreUrl) -> Receiver:
 
 
 def _open_redis(url: StoreUrl) -> Receiver:
+    kind = RedisReceiver  # first, because its import names the extra if redis-py is missing or too old
     options, clients = dict(url.options), AsyncExitStack()
     client = open_async_client(client_settings(url.address, url.password, options), clients)
-    receiver = RedisReceiver(client, **options)
+    receiver = kind(client, **options)
     clients.push_async_callback(receiver.aclose)
     receiver.aclose = clients.aclose  # type: ignore[method-assign]  # see `open_url`
     return receiver
