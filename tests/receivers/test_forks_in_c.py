@@ -11,6 +11,7 @@ from tests.tools.tiers import slow
 
 from .orm.tools.databases import MariaDB, Postgres
 from .tools.store_urls import url_of
+from .tools.uwsgi_workers import outcomes_under_uwsgi
 
 SCENARIOS = Path(__file__).with_name("tools") / "forks_in_c.py"
 
@@ -74,9 +75,28 @@ def test_closing_inherited_sqlite_receiver_loses_no_commit(tmp_path):
     run("sqlite_child_does_not_delete_newer_log", tmp_path / "shop.db")
 
 
+LISTENS_ON_IMPORT = """
+import os, queue, threading, uwsgi
+from zkfence_receivers import MemoryReceiver, Stamp, events
+
+application, seen = print, queue.SimpleQueue()
+events.listen(seen.put)
+threads_at_fork = threading.active_count()
+
+def work():
+    MemoryReceiver().claim(str(os.getpid()), Stamp(1))
+    with open("outcomes", "a") as file:
+        print(threads_at_fork, seen.get().resource == str(os.getpid()), file=file)
+
+uwsgi.post_fork_hook = work
+"""
+
+
 @pytest.mark.slow
-def test_listener_receives_childs_events():
-    run("listener_runs_in_child")
+@pytest.mark.parametrize("options", [["--master"], []], ids=["master", "no master"])
+def test_listener_works_in_uwsgis_workers_and_has_no_thread_at_the_fork(tmp_path, options):
+    """A thread that waits during such a fork crashes about one worker in a hundred."""
+    assert outcomes_under_uwsgi(LISTENS_ON_IMPORT, tmp_path, options) == 2 * ["1 True"]
 
 
 def test_hooks_run_once_before_any_thread_continues():

@@ -1,17 +1,13 @@
 """A program that uses only ``transaction()`` shares its database with other connections and processes."""
 
-import os
-import signal
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
-from tests.tools.waiting import eventually
 from zkfence_receivers import SqliteReceiver, Stamp, StoreBusy
+
+from ..tools.uwsgi_workers import outcomes_under_uwsgi
 
 
 def test_wal_files_remain_between_blocks(tmp_path):
@@ -75,13 +71,4 @@ uwsgi.post_fork_hook = work
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [["--master"], []], ids=["master", "no master"])
 def test_uwsgi_workers_use_receiver_that_ran_a_block_on_import(tmp_path, options):
-    (tmp_path / "shop.py").write_text(APPLICATION)
-    (outcomes := tmp_path / "outcomes").touch()
-    command = [Path(sys.executable).with_name("uwsgi"), "--home", sys.prefix, "--http-socket", "127.0.0.1:0"]
-    command += ["--processes", "2", "--module", "shop", *options]
-    with subprocess.Popen(command, cwd=tmp_path, start_new_session=True) as server:
-        try:
-            eventually(lambda: outcomes.read_text().count("\n") == 2, "both workers have run a block")
-        finally:
-            os.killpg(server.pid, signal.SIGKILL)
-    assert outcomes.read_text() == "open\nopen\n"
+    assert outcomes_under_uwsgi(APPLICATION, tmp_path, options) == ["open", "open"]

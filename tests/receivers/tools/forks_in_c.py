@@ -10,9 +10,9 @@ import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
-from zkfence_receivers import MemoryReceiver, ReceiverError, Stamp, StoreBusy, StoreFailed, events, open_receiver
+from zkfence_receivers import ReceiverError, Stamp, StoreBusy, StoreFailed, open_receiver
 from zkfence_receivers._files._names import FileNames
-from zkfence_receivers._shared import _fork, _listeners
+from zkfence_receivers._shared import _fork
 
 SERVER_ID = {"postgresql": "SELECT pg_backend_pid()", "mysql": "SELECT CONNECTION_ID()"}
 
@@ -162,19 +162,6 @@ def sqlite_child_does_not_delete_newer_log(path):
     os.write(writer, b"x")
     join(child)
     assert open_receiver(path).mark("r").token == 2
-
-
-def listener_runs_in_child():
-    _listeners._DRAIN_TIMEOUT = 60
-    seen = []
-    unsubscribe = events.listen(seen.append)
-
-    def claim():
-        MemoryReceiver().claim("r", stamp(1))
-        unsubscribe()
-        assert len(seen) == 1
-
-    join(start_child(claim))
 
 
 def hooks_run_once_before_any_thread_continues():
