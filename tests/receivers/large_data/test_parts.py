@@ -2,7 +2,6 @@
 
 # ruff: noqa: PT012  # the exception is raised when the block exits
 
-from concurrent.futures import Future
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -22,10 +21,8 @@ GIB = 2**10
 
 @pytest.fixture(autouse=True)
 def _scale(monkeypatch):
-    def immediately(call, *arguments):
-        future = Future()
+    def immediately(call, *arguments, future):
         future.set_result(call(*arguments))
-        return future
 
     monkeypatch.setattr(_staged, "PART", _staged.PART // 2**20)
     monkeypatch.setattr(_s3_multipart, "_LARGEST_PART", 5 * GIB)
