@@ -118,3 +118,26 @@ def test_events_are_delivered_after_fork_and_before_exit() -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
     assert (done.stdout, done.stderr) == ("child\nparent\n", "")
+
+
+PROCESS = """
+import multiprocessing, sys, time
+from zkfence_receivers import MemoryReceiver, Stamp, events
+from zkfence_receivers._shared import _listeners
+_listeners._DRAIN_TIMEOUT = 30
+
+def job():
+    events.listen(lambda event: time.sleep(0.1) or print(event.resource, flush=True))
+    MemoryReceiver().claim("report", Stamp(1))
+
+if __name__ == "__main__":
+    multiprocessing.get_context(sys.argv[1]).Process(target=job).start()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
+def test_last_events_of_a_multiprocessing_child_are_delivered(tmp_path, method):
+    (program := tmp_path / "program.py").write_text(PROCESS)
+    done = subprocess.run([sys.executable, program, method], capture_output=True, text=True, timeout=TIMEOUT)
+    assert (done.stdout, done.stderr) == ("report\n", "")
