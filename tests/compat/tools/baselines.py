@@ -23,6 +23,7 @@ RELEASES: Final = {
     "0.6.8": "36d53387",
     "0.7.0": "dec0c118",
     "0.9.0": "efafd302",
+    "0.10.0": "a18f4b9b",
 }
 LAST_RELEASE: Final = list(RELEASES)[-1]
 
