@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.tools.sentinel import Sentinel
 from tests.tools.waiting import eventually
 from zkfence_receivers.testing import LocalRedis
-from zkfence_receivers.testing._redis import _query
 from zkfence_receivers.testing._server import free_ports
 
 from .tools.bank import UNAVAILABLE
@@ -27,19 +27,6 @@ SENTINEL_TIMEOUTS = {
     "sentinel down-after-milliseconds": "mymaster 60000",
     "sentinel failover-timeout": "mymaster 10000",  # a split vote is repeated after twice this time
 }
-
-
-class Sentinel(LocalRedis):
-    def _configuration(self):
-        names = [name for name in self._config if name.startswith(("sentinel", "tls"))]
-        settings = "".join(f"{name} {self._config[name]}\n" for name in names)
-        return f"bind {self.host}\nport {self.port}\n{settings}"
-
-    def _prepare(self, binary):
-        return [*super()._prepare(binary), "--sentinel"]
-
-    def _is_ready(self, pid):
-        return f"process_id:{pid}\r\n" in _query(self.port, "INFO\r\n")
 
 
 class Site:

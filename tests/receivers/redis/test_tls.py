@@ -6,6 +6,7 @@ import itertools
 import pytest
 import trustme
 
+from tests.tools.sentinel import Sentinel
 from tests.tools.waiting import eventually
 from zkfence_receivers import StoreFailed, aio, open_receiver
 from zkfence_receivers.conformance import Grant
@@ -56,3 +57,35 @@ def test_certificate_must_be_for_the_servers_name(tmp_path, name, is_cluster):
         for each in (write, write_async):
             job(each, "&ssl_check_hostname=false")
             job(each, "&ssl_cert_reqs=none")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("misnamed", [None, "master", "sentinel"])
+def test_certificates_of_sentinel_and_master_must_be_for_their_names(tmp_path, misnamed):
+    def tls(server, port):
+        pem = tmp_path / f"{server}.pem"
+        name = "other.example" if server == misnamed else "127.0.0.1"
+        authority.issue_cert(name).private_key_and_cert_chain_pem.write_to_path(pem)
+        files = {"tls-cert-file": pem, "tls-key-file": pem, "tls-ca-cert-file": ca}
+        return {"tls-port": port, "tls-auth-clients": "no", "tls-replication": "yes", **files}
+
+    tokens = itertools.count(1)
+    authority, ca = trustme.CA(), tmp_path / "ca.pem"
+    authority.cert_pem.write_to_path(ca)
+    master_port, port = free_ports(2)
+    url = f"rediss://127.0.0.1:{port}?sentinel=main&replicas=0&ssl_ca_certs={ca}"
+    monitor = {"sentinel monitor": f"main 127.0.0.1 {master_port} 1"}
+    with (
+        LocalRedis(config=tls("master", master_port)) as master,
+        master.client() as client,
+        Sentinel(config=tls("sentinel", port) | monitor),
+    ):
+        for each in (write, write_async):
+            if misnamed is None:
+                each(url, next(tokens))
+            else:
+                with pytest.raises(StoreFailed, match="certificate"):
+                    each(url, next(tokens))
+                assert client.dbsize() == 0
+        for each in (write, write_async):
+            each(f"{url}&ssl_check_hostname=false", next(tokens))
