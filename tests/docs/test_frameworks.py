@@ -66,6 +66,19 @@ def test_celery_task_is_retried(start, redis_server):
     assert balance(redis_server) == AMOUNT
 
 
+def test_celery_task_that_crashes_its_process_uses_up_its_retries(start, redis_server):
+    from celery import Celery
+
+    broker = f"redis://{redis_server}/1"
+    command = "-m celery -A service worker --concurrency=1 --without-gossip --without-mingle -lINFO"
+    app = f"import celery\napp = celery.Celery(broker={broker!r})"
+    crash = "def run_job(): print(f'attempt {credit_task.request.retries}'); os._exit(1)"
+    with start(command, "@app.task", app, crash) as worker, Celery(broker=broker) as tasks:
+        tasks.send_task("service.credit_task", retries=8)
+        worker.wait_for("Task handler raised error: WorkerLostError")
+        assert worker.wait_for(r"attempt (\d+)") == ["8", "9"]
+
+
 def test_fastapi_client_is_asked_to_retry(start, redis_server):
     import urllib3
 
