@@ -31,8 +31,8 @@ database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbna
 django.conf.settings.configure(DATABASES={"default": database | {"OPTIONS": options | {"pool": True}}})
 django.setup()
 session = django.db.connection
+session.pool.open(wait=True)  # its threads must be idle at the fork
 session.ensure_connection()
-session.pool.wait()  # its threads must be idle at the fork
 """,
 }
 HEAD = """
