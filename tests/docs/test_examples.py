@@ -183,8 +183,8 @@ def check_syntax(block: Block) -> None:
         case "js":
             subprocess.run(["node", "--check"], input=block.code, text=True, check=True)
         case "json":
-            for line in block.code.splitlines():
-                json.loads(line)
+            for document in re.split(r"\n(?=\{)", block.code):
+                json.loads(document)
         case language:
             assert language in ("", "text"), f"{block}: nothing runs a block of {language!r}"
 

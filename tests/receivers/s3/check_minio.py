@@ -1,12 +1,15 @@
 """S3Receiver on real MinIO servers. Only `make test-current` runs this file."""
 
+import http.client
 import socket
 from contextlib import closing
+from urllib.parse import quote
 
 import pytest
 import trustme
 
 from tests.tools.nginx import LocalNginx
+from tests.tools.pages import blocks, page_path
 from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore
 
 from .test_minio import TestCluster, TestOneDrive  # noqa: F401  # they run with the fixtures below
@@ -49,6 +52,24 @@ class TestConformance(Slow):
 
 def test_abort_and_completion_of_an_upload_are_ordered(site):  # noqa: F811
     check_that_aborts_are_ordered(site)
+
+
+def test_policy_of_the_manual_opens_only_the_copies(server, single):
+    def status(path):
+        with closing(http.client.HTTPConnection(server.host, server.port)) as connection:
+            connection.request("GET", f"/{single.name}/{quote(path)}")
+            return connection.getresponse().status
+
+    single.use_new_bucket()
+    single.client.put_object(Bucket=single.name, Key="private.csv", Body=b"private")
+    [policy] = (block.code for block in blocks(page_path("publishing.md")) if block.language == "json")
+    single.client.put_bucket_policy(Bucket=single.name, Policy=policy.replace("my-bucket", single.name))
+    single.prefix = "reports"
+    handle = single.receiver(publish=True).claim("2027/sales report.csv", stamp(1))
+    handle.write(b"report")
+    statuses = {key: status(f"reports/{key}") for key in single.listed()}
+    assert (statuses.pop("2027/sales report.csv"), set(statuses.values())) == (200, {403})
+    assert (status("private.csv"), status(""), handle.read()) == (403, 403, b"report")
 
 
 def nginx_before(server, rule):
