@@ -38,12 +38,12 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 @pytest.fixture
 def queries(env: OutboxEnv, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool, int]]:
-    """Record each query as ``(is_scan, row_count)``. A scan is a query without keys."""
+    """Record each query as ``(is_scan, row_count)``."""
     ask, seen = env.outbox._database.run_query, []
 
     def spy(statement: str, *keys: str) -> Any:
         rows = ask(statement, *keys)
-        seen.append((not keys, len(rows)))
+        seen.append(("LIMIT" in statement, len(rows)))
         return rows
 
     monkeypatch.setattr(env.outbox._database, "run_query", spy)
@@ -53,8 +53,11 @@ def queries(env: OutboxEnv, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool,
 def fill(env: OutboxEnv, prefix: str, count: int, due: str = "NULL") -> None:
     env.outbox.relay([], print)  # Creates the outbox table on SQLite.
     key = "key" if "." in env.database.outbox else "`key`"
-    rows = ", ".join(f"('{uuid.uuid4()}', '{prefix}-{number}', %s, {PAST}, {due})" for number in range(count))
-    env.sql(f"INSERT INTO {{outbox}} ({key}, resource, body, added, due) VALUES {rows}", *count * [prefix.encode()])
+    tries = int(due != "NULL")
+    rows = ", ".join(f"('{uuid.uuid4()}', '{prefix}-{number}', %s, {PAST}, {due}, {tries})" for number in range(count))
+    env.sql(
+        f"INSERT INTO {{outbox}} ({key}, resource, body, added, due, tries) VALUES {rows}", *count * [prefix.encode()]
+    )
 
 
 def crash_on_poison(env: OutboxEnv, tokens: Iterable[int], tries: int) -> list[bytes]:
@@ -89,7 +92,7 @@ def test_due_retry_does_not_wait_for_backlog(env: OutboxEnv, clock: Clock) -> No
         clock.now += 0.3
 
     env.relay(send)
-    assert calls.index(b"retry") < calls.index(b"follower") < 8
+    assert calls.index(b"retry") < calls.index(b"follower") < 10
     assert len(calls) == 27
 
 

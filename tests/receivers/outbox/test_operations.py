@@ -131,14 +131,15 @@ def test_entry_that_the_relay_has_loaded_or_is_sending_cannot_be_skipped(env):
 def test_skip_with_a_grant_stops_a_replaced_relay_that_has_loaded_the_entry(env, monkeypatch):
     [key] = dead_letters(env, "a")
     change(env, key, f"due = {PAST}")
-    attempt, server = _relay.Relay._attempt, FakeServer()
+    start, server = _relay.Relay._start, FakeServer()
 
-    def paused(*arguments):
-        monkeypatch.undo()
-        env.outbox.skip(key, grant=Grant(3))
-        return attempt(*arguments)
+    def paused(relay, loaded):
+        if loaded:
+            monkeypatch.undo()
+            env.outbox.skip(key, grant=Grant(3))
+        return start(relay, loaded)
 
-    monkeypatch.setattr(_relay.Relay, "_attempt", paused)
+    monkeypatch.setattr(_relay.Relay, "_start", paused)
     with pytest.raises(StaleToken):
         env.relay(server, token=2)
     env.relay(server, token=4)
@@ -186,10 +187,10 @@ def test_skip_does_not_report_success_if_it_lasted_until_the_retry(env, monkeypa
 
 def test_failure_that_is_recorded_twice_does_not_undo_a_skip(env, monkeypatch):
     env.add(b"poison", b"behind")
-    commit, server = _relay.Relay._commit, FakeServer()
+    commit, server = _table.Table.commit, FakeServer()
 
-    def lose_response(relay, updates):
-        commit(relay, updates)
+    def lose_response(*arguments):
+        commit(*arguments)
         for entry in env.outbox.failed():
             env.outbox.skip(entry.key)
             raise OutcomeUnknown("", Grant(1).stamps("outbox").take(), "the response was lost")
@@ -198,7 +199,7 @@ def test_failure_that_is_recorded_twice_does_not_undo_a_skip(env, monkeypatch):
         def lasts(self, seconds=0.0):
             return not server.done
 
-    monkeypatch.setattr(_relay.Relay, "_commit", lose_response)
+    monkeypatch.setattr(_table.Table, "commit", lose_response)
     env.outbox.relay([Term(1)], lambda each: (refuse if each.body == b"poison" else server)(each), tries=1)
     assert (server.done, env.database.count("error = '[skipped] ConnectionError(''no route'')'")) == ([b"behind"], 1)
 

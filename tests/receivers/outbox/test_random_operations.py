@@ -20,6 +20,7 @@ from zkfence_receivers import ReceiverError, StoreBusy
 
 from ..postgres.tools.bench import Grant
 from .test_outbox import env
+from .tools.databases import DATABASES
 
 __all__ = ["env"]
 
@@ -28,7 +29,7 @@ pytestmark = pytest.mark.slow
 RELAY = Path(__file__).parent / "tools" / "logging_relay.py"
 
 
-def check_log(lines, keys_of, skipped):
+def check_log(lines, keys_of, skipped, slots):
     """Check the order of each resource's calls, and return the number of late ones."""
     resource_of = {key: resource for resource, keys in keys_of.items() for key in keys}
     leader, late, delivered, stopped, reached = 0, Counter(), set(), set(), Counter()
@@ -37,9 +38,9 @@ def check_log(lines, keys_of, skipped):
             leader = max(leader, int(token))
         elif what == "skipped":
             stopped.add(key)
-        elif int(token) < leader:  # the known exception: the one call of a relay that was replaced while paused
+        elif int(token) < leader:  # the known exception: the calls in flight of a relay that was replaced while paused
             late[token] += 1
-            assert late[token] == 1
+            assert late[token] <= slots
         else:
             resource = resource_of[key]
             position = keys_of[resource].index(key)
@@ -54,10 +55,22 @@ def check_log(lines, keys_of, skipped):
 
 
 @pytest.mark.parametrize(
-    ("seed", "steps"),
-    [(0, 120), *(pytest.param(seed, 1000, marks=[pytest.mark.long, pytest.mark.timeout(1800)]) for seed in (1, 2))],
+    ("database", "slots", "seed", "steps"),
+    [
+        ("postgres", 16, 16, 120),
+        ("mysql", 2, 2, 120),
+        ("sqlite", 1, 1, 120),
+        *(
+            pytest.param(name, slots, 100 + slots, 400, marks=[pytest.mark.long, pytest.mark.timeout(1800)])
+            for name in DATABASES
+            for slots in (1, 2, 16)
+        ),
+    ],
+    indirect=["database"],
 )
-def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_ensemble, zkfence_namespace, tmp_path):
+def test_each_entry_is_delivered_or_skipped_in_order(
+    seed, steps, slots, env, zkfence_ensemble, zkfence_namespace, tmp_path
+):
     with zkfence_ensemble.client() as zk:
         zk.create(zkfence_namespace)
     chance, log, counts = random.Random(seed), tmp_path / "log", Counter()
@@ -69,6 +82,7 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
 
     def start(index):
         command = [sys.executable, RELAY, kind, env.database.address, hosts, log, str(chance.random())]
+        command.append(str(1 if environments[index] else slots))
         return subprocess.Popen(command, env=environments[index], stderr=subprocess.DEVNULL)
 
     def kill(index):
@@ -132,8 +146,9 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
                             except probe.OperationalError:
                                 paused[index] = 0
                                 continue
-            add()
-            operate()
+            for _ in range(min(slots, 3)):  # so that calls overlap
+                add()
+                operate()
             time.sleep(chance.uniform(0, 0.15))
         for index in paused:
             relays[index].send_signal(signal.SIGCONT)
@@ -142,7 +157,7 @@ def test_each_entry_is_delivered_or_skipped_in_order(seed, steps, env, zkfence_e
         kill(0)
         kill(1)
 
-    late = check_log(log.read_text().splitlines(), keys_of, skipped | overdue)
+    late = check_log(log.read_text().splitlines(), keys_of, skipped | overdue, slots)
     marked = env.sql("SELECT o.key FROM {outbox} AS o WHERE substr(error, 1, 9) = '[skipped]'")
     assert {str(key) for (key,) in marked} - overdue == skipped - overdue != set()
     assert env.database.count("due IS NULL") == sum(map(len, keys_of.values()))

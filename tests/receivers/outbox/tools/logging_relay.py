@@ -1,6 +1,6 @@
-"""A relay whose `send` appends to a log and fails at random: ``logging_relay.py KIND ADDRESS ZOOKEEPER LOG SEED``.
+"""A relay that logs its calls, which fail at random: ``logging_relay.py KIND ADDRESS ZOOKEEPER LOG SEED SLOTS``.
 
-It also runs with the last release. An entry whose body is "poison" always fails.
+With one slot, it also runs with the last release. An entry whose body is "poison" always fails.
 """
 
 import contextlib
@@ -14,8 +14,9 @@ from databases import DATABASES
 import zkfence
 from zkfence_receivers import Outbox
 
-KIND, ADDRESS, ZOOKEEPER, LOG, SEED = sys.argv[1:]
+KIND, ADDRESS, ZOOKEEPER, LOG, SEED, SLOTS = sys.argv[1:]
 CHANCE, FILE = random.Random(SEED), os.open(LOG, os.O_WRONLY | os.O_APPEND)
+OPTIONS = {} if SLOTS == "1" else {"concurrency": int(SLOTS)}
 
 
 class LoggedTerm:
@@ -35,9 +36,10 @@ class LoggedTerm:
 
 
 def send(entry):
+    token = LoggedTerm.token  # a call can outlive its term
     time.sleep(CHANCE.uniform(0, 0.02))  # so that faults hit before and after the call arrives
     fails = entry.body == b"poison" or CHANCE.random() < 0.2
-    os.write(FILE, f"{'failed' if fails else 'delivered'} {entry.key} {LoggedTerm.token}\n".encode())
+    os.write(FILE, f"{'failed' if fails else 'delivered'} {entry.key} {token}\n".encode())
     time.sleep(CHANCE.uniform(0, 0.02))
     if fails:
         raise ConnectionError
@@ -50,4 +52,4 @@ while True:
         DATABASES[KIND](ADDRESS).open() as store,
     ):
         terms = map(LoggedTerm, zkfence.Leadership(zkfence.FencedLock(zk, "outbox")))
-        Outbox(store).relay(terms, send, tries=CHANCE.choice([1, 1, 2, 5]))
+        Outbox(store).relay(terms, send, tries=CHANCE.choice([1, 1, 2, 5]), **OPTIONS)
