@@ -3,7 +3,6 @@
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -79,9 +78,10 @@ def test_cancelled_request_completes_before_next_request_starts(gated: GatedStor
     asyncio.run(main())
 
 
-def test_request_cancelled_before_start_is_never_sent(gated: GatedStore) -> None:
+def test_request_cancelled_before_start_is_never_sent(gated: GatedStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zkfence_receivers._receiver_async._MAX_THREADS", 1)
+
     async def main() -> None:
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         store = aio.in_threads(gated)
         handle, other = await store.claim("r", Grant()), await store.claim("other", Grant(9))
         slow = asyncio.create_task(other.write(b"slow"))
