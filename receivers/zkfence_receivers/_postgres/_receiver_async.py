@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
-from typing import Any, Final, Literal, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 import psycopg
 
@@ -100,6 +100,12 @@ class PostgresReceiver(Receiver):
     async def claim(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
         return PostgresHandle(self, resource, await self._claim_or_adopt(Action.CLAIM, resource, grant))
 
+    if TYPE_CHECKING:
+
+        async def claim_and_read(
+            self, resource: str, grant: Claimant | Stamp
+        ) -> tuple[PostgresHandle, bytes | None]: ...
+
     async def adopt(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
         return PostgresHandle(self, resource, await self._claim_or_adopt(Action.ADOPT, resource, grant))
 
@@ -143,6 +149,12 @@ class PostgresReceiver(Receiver):
     async def perform(self, request: Request) -> Reply:
         locks = () if request.action is Action.READ else (request.resource,)
         return await self._run(self._protocol.perform(request), *locks)
+
+    async def _perform_with_read(self, claim: Request) -> Reply | None:
+        return await self._run(self._protocol.claim_and_read(claim), claim.resource)
+
+    def _handle(self, resource: str, stamps: Stamps) -> PostgresHandle:
+        return PostgresHandle(self, resource, stamps)
 
     async def put_reset(self, reset: Reset) -> None:
         await self._run(self._protocol.put_reset(reset))
