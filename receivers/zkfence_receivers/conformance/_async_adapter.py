@@ -48,6 +48,10 @@ class BlockingReceiver(Receiver):
     def claim(self, resource: str, grant: Claimant | Stamp) -> Handle:
         return BlockingHandle(self._loop.run(self.receiver.claim(resource, grant)), self._loop)
 
+    def claim_and_read(self, resource: str, grant: Claimant | Stamp) -> tuple[Handle, bytes | None]:
+        handle, data = self._loop.run(self.receiver.claim_and_read(resource, grant))
+        return BlockingHandle(handle, self._loop), data
+
     def adopt(self, resource: str, grant: Claimant | Stamp) -> Handle:
         return BlockingHandle(self._loop.run(self.receiver.adopt(resource, grant)), self._loop)
 

@@ -28,6 +28,19 @@ class ClaimChecks(Checks):
         handle.write(b"again")
         assert handle.read() == b"again"
 
+    def test_claim_and_read_equals_a_claim_and_a_read(self, bench: Bench) -> None:
+        first, found = bench.store.claim_and_read("r", Grant(2))
+        assert (found, bench.mark().token, bench.mark().written) == (None, 2, None)
+        first.write(b"")
+        second, found = bench.store.claim_and_read("r", Grant(4))
+        assert (found, bench.mark().token, bench.mark().written) == (b"", 4, 2)
+        # A read alone would be admitted with token 3, because no newer holder has written.
+        bench.refused([partial(first.write, b"late"), partial(bench.store.claim_and_read, "r", Grant(3))], StaleToken)
+        second.write(b"data")
+        assert bench.store.claim_and_read("r", Grant(5, mode=Mode.READ))[1] == b"data"
+        bench.harness.plant("unfenced", b"old")
+        bench.refused([partial(bench.store.claim_and_read, "unfenced", Grant(6))], Unfenced, "unfenced")
+
     def test_another_client_sees_the_same_store(self, bench: Bench) -> None:
         handle = bench.store.claim("r", Grant(7))
         other = bench.open()
