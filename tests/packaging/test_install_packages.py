@@ -134,6 +134,8 @@ def test_other_conflict_stops_before_any_change(machine):
         ("mariadb-server", "var/lib/mysql/ibdata1", "/var/lib/mysql"),
         ("etcd-server", "var/lib/etcd/member", "ZKFENCE_ETCD"),
         ("redis-server", "etc/redis/redis.conf", "ZKFENCE_REDIS_SERVER"),
+        ("pgpool2", "etc/pcp.conf", "move your /etc/pcp.conf"),
+        ("pgpool2", "etc/pgpool2/pool_passwd", "PATH"),
     ],
 )
 def test_package_is_not_installed_over_the_files_of_another_server(machine, package, file, advice):
@@ -164,7 +166,7 @@ def test_dependency_does_not_replace_a_unit(machine, directory):
     "package",
     [
         *("containerd", "docker.io", "etcd-server", "krb5-admin-server", "krb5-kdc", "mariadb-server", "nftables"),
-        *("nginx-common", "pgbouncer", "postgresql-common", "prometheus", "redis-server", "rsync"),
+        *("nginx-common", "pgbouncer", "pgpool2", "postgresql-common", "prometheus", "redis-server", "rsync"),
     ],
 )
 def test_every_unit_of_the_real_package_is_protected(machine, package):

@@ -71,7 +71,7 @@ def test_only_the_last_level_installs_tools_of_the_second_tier(machine: Path, le
     ran = _set_up(machine, level, JAVA_HOME=str(machine))
 
     (command,) = [line for line in ran.stderr.splitlines() if "install-debian-packages.sh" in line]
-    tools = {"rsync", "rclone", "default-jdk-headless"}
+    tools = {"rsync", "rclone", "pgpool2", "default-jdk-headless"}
     assert tools & set(command.split()) == (tools if level == "all" else set())
 
 

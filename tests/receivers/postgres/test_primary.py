@@ -14,6 +14,7 @@ from zkfence_receivers.testing import LocalPostgres
 from .tools.bench import Bench, Grant
 from .tools.clients import add, done, each_client, entered, opened, value_of
 from .tools.guard import stamp
+from .tools.pgpool import pgpool
 from .tools.splitter import Splitter
 
 
@@ -74,6 +75,28 @@ async def test_read_never_returns_value_of_standby(bench, standby, kind, obeys_h
             else:
                 with pytest.raises(UnsafeStore, match="load balancing"):
                     await done(handle.read())
+
+
+@pytest.mark.slow
+@each_client("conninfo")
+async def test_jobs_behind_pgpool_read_from_the_primary(bench, standby, kind, tmp_path_factory):
+    """Pgpool-II misses a BEGIN that shares a query with another statement, and then reads from the standby."""
+    directory = tmp_path_factory.mktemp("pgpool")  # short enough for a socket's path
+    with pgpool(bench.server, standby, directory) as dsn:
+        with psycopg.connect(dsn, autocommit=True) as plain:
+            bench.sql("INSERT INTO {}.rows VALUES (0)")
+            assert plain.execute(bench.qualify("SELECT n FROM {}.rows")).fetchall() == []
+        async with opened(bench, kind, dsn) as store:
+            for token in range(10, 40):
+                async with entered(store.transaction("row", Grant(token))) as connection:
+                    cursor = await done(connection.execute(bench.qualify("SELECT n FROM {}.rows"), prepare=False))
+                    [number] = await done(cursor.fetchone())
+                    await done(connection.execute(bench.qualify("UPDATE {}.rows SET n = %s"), [number + 1]))
+            for token in range(10, 40):
+                handle, data = await done(store.claim_and_read("r", Grant(token)))
+                await done(handle.write(data + b"+"))
+    assert bench.rows == [30]
+    assert bench.sql("SELECT data FROM {}.data") == [(b"old" + b"+" * 30,)]
 
 
 def test_health_check_detects_proxy_that_reads_from_standby(bench, standby):
