@@ -17,10 +17,14 @@ from ._context import Context
 
 
 def lock_accounts(context: Context, client: zkfence.Client) -> zkfence.Grants:
-    """Lock the program's account and a random other one. The timeout avoids queueing behind a paused holder."""
+    """Lock the program's account and a random other one.
+
+    The timeout covers both locks, and a worker that gives up loses its place in the queues. It must therefore allow for
+    the slow round trips of a loaded machine, or some workers would never get both.
+    """
     own = account_of(context.program)
     other = random.choice([name for name in ACCOUNTS if name != own])  # noqa: S311
-    return zkfence.FencedLocks(client, [own, other]).acquire(timeout=0.5)
+    return zkfence.FencedLocks(client, [own, other]).acquire(timeout=5.0)
 
 
 def transfer(context: Context, grants: Mapping[str, zkfence.Grant | Stamp], block: AbstractContextManager[Any]) -> None:
