@@ -18,6 +18,9 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
     "fcall": "redis",
     "orders": "postgres",
     "carts": "redis",
+    "value_postgres": "postgres",
+    "value_mariadb": "mariadb",
+    "value_redis": "redis",
     "stream": "files",
     "dataset": "files",
     "run": None,
@@ -27,6 +30,9 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
 BANKING: Final = ("transfer", "psycopg2", "rogue", "mariadb", "warehouses")
 """The programs that use the accounts in `_bank`."""
 
+VALUES: Final = ("value_postgres", "value_mariadb", "value_redis")
+"""The programs whose ledger is a receiver's value. They share the module `_value`."""
+
 UNFENCED: Final = "run"
 """The program that must never be paused.
 
@@ -35,6 +41,10 @@ Its writes are unfenced, so it is safe only if `zkfence run` can terminate the c
 
 LIMITED: Final = "stream"
 """The program whose lock has a ``max_hold``. Its holder hangs with a live session, so only that frees the lock."""
+
+
+def module_of(program: str) -> str:
+    return f"{__package__}._{'value' if program in VALUES else program}"
 
 
 def workers_of(program: str) -> list[str]:

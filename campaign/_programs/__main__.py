@@ -9,13 +9,14 @@ from importlib import import_module
 from zkfence_receivers import ZkfenceError
 
 from .._worker_options import WorkerOptions
+from . import module_of
 from ._context import Context
 
 
 def main(path: str, name: str) -> None:
     options = WorkerOptions.load(path)
     context = Context(options, name)
-    with import_module(f"._{context.program}", __package__).jobs(context) as job:
+    with import_module(module_of(context.program)).jobs(context) as job:
         while not options.stop_file.exists():
             with suppress(ZkfenceError):
                 job()

@@ -68,11 +68,11 @@ def post(cursor: Any, posting: Posting) -> None:
 
 def create(options: WorkerOptions, store: str, *, triggers: bool) -> None:
     if store == "redis":
-        with closing(_connect(options, store)) as client:
+        with closing(connect(options, store)) as client:
             for name in ACCOUNTS:
                 client.set(balance_key(name), OPENING_BALANCE)
         return
-    with closing(_connect(options, store)) as connection:
+    with closing(connect(options, store)) as connection:
         cursor = connection.cursor()
         for table, columns in _TABLES.items():
             cursor.execute(f"CREATE TABLE {table} ({columns})")
@@ -90,7 +90,7 @@ def create(options: WorkerOptions, store: str, *, triggers: bool) -> None:
 
 
 def read(options: WorkerOptions, store: str) -> Books:
-    with closing(_connect(options, store)) as connection:
+    with closing(connect(options, store)) as connection:
         if store == "redis":
             balances = {name: int(connection.get(balance_key(name))) for name in ACCOUNTS}
             return Books(balances, [Posting(*json.loads(each)) for each in connection.lrange(POSTINGS_KEY, 0, -1)])
@@ -101,7 +101,7 @@ def read(options: WorkerOptions, store: str) -> Books:
         return Books(balances, [Posting(*row) for row in cursor.fetchall()])
 
 
-def _connect(options: WorkerOptions, store: str) -> Any:
+def connect(options: WorkerOptions, store: str) -> Any:
     if store == "redis":
         return redis.Redis.from_url(options.stores[store])
     if store == "mariadb":

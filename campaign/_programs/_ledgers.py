@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import groupby
 from pathlib import Path
 from typing import Final, NamedTuple, cast
@@ -10,7 +11,7 @@ import psycopg
 import redis
 
 from .._worker_options import WorkerOptions
-from . import BANKING, PROGRAMS, _bank
+from . import BANKING, PROGRAMS, VALUES, _bank
 from ._journal import DIRECTORY
 
 _TABLES: Final = """
@@ -39,7 +40,7 @@ def ledger_file(options: WorkerOptions, program: str) -> Path:
 def create(options: WorkerOptions, program: str) -> None:
     if program in BANKING:
         return  # these programs share the tables from `_bank.create`
-    if PROGRAMS[program] == "postgres":
+    if PROGRAMS[program] == "postgres" and program not in VALUES:
         with psycopg.connect(options.stores["postgres"]) as connection:
             connection.execute(_TABLES)
             connection.execute("INSERT INTO counters VALUES (%s, 0)", [program])
@@ -63,6 +64,8 @@ def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
         for account, job, token, _ in _bank.read(options, str(PROGRAMS[program])).postings:
             if account == _bank.account_of(program) and job.startswith(f"{program}-"):
                 yield Entry(account, job, token)
+    elif program in VALUES:
+        yield from (_parse(program, line) for line in (_read_value(options, program) or b"").decode().splitlines())
     elif PROGRAMS[program] == "postgres":
         with psycopg.connect(options.stores["postgres"]) as connection:
             # A program with several resources stores PROGRAM/RESOURCE.
@@ -81,6 +84,16 @@ def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
         # appear only if two commands overlapped.
         lines = ledger_file(options, program).read_text().splitlines()
         yield from (_parse(program, line) for line, _ in groupby(lines))
+
+
+def _read_value(options: WorkerOptions, program: str) -> bytes | None:
+    store = str(PROGRAMS[program])
+    with closing(_bank.connect(options, store)) as connection:
+        if store == "redis":
+            return cast(bytes | None, connection.get(f"zkfence:{{{program}}}:data"))
+        table, cursor = "zkfence.data" if store == "postgres" else "zkfence_resources", connection.cursor()
+        cursor.execute(f"SELECT data FROM {table} WHERE resource = %s", [program])  # noqa: S608
+        return row[0] if (row := cursor.fetchone()) else None
 
 
 def _parse(resource: str, line: str) -> Entry:

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from campaign._programs import BANKING, PROGRAMS, _bank, _ledgers
+from campaign._programs import BANKING, PROGRAMS, VALUES, _bank, _ledgers
 from campaign._programs._journal import Journal
 from campaign._worker_options import WorkerOptions
 from tests.compat.tools.places import Postgres
@@ -42,7 +42,9 @@ def start(zkfence_postgres, tmp_path):
         yield start
 
 
-@pytest.mark.parametrize("program", [name for name, store in PROGRAMS.items() if store == "postgres"])
+@pytest.mark.parametrize(
+    "program", sorted({name for name, store in PROGRAMS.items() if store == "postgres"} - {*VALUES})
+)
 def test_worker_continues_after_lost_connection(start, program):
     _, journal = start(program, "PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60)")
     eventually(lambda: {"unknown", "acknowledged"} <= {each.event for each in journal.read()}, "a later job succeeds")
