@@ -13,9 +13,8 @@ from zkfence_receivers import FileReceiver
 
 def add_line(etcd: EtcdClient, store: FileReceiver, write: Callable[[], str]) -> None:
     with EtcdLock(etcd, "diary") as grant:
-        diary = store.claim("diary", grant)  # earlier holders can no longer write
-        before = diary.read() or b""
-        diary.write(before + write().encode() + b"\n")
+        diary, before = store.claim_and_read("diary", grant)  # earlier holders can no longer write
+        diary.write((before or b"") + write().encode() + b"\n")
 
 
 if __name__ == "__main__":
