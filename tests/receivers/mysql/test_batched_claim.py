@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from pymysql.constants import CLIENT
 
 from zkfence_receivers import Token, UnsafeStore, ZkfenceError
 from zkfence_receivers.conformance import Grant
@@ -27,7 +28,8 @@ MARKS = {
 
 
 def warm(bench):
-    (store := bench.open()).claim("warm", Grant(1))
+    store = bench.open(lambda: bench.connect(client_flag=CLIENT.MULTI_STATEMENTS))  # only MySQL needs the flag
+    store.claim("warm", Grant(1))
     return store
 
 
