@@ -63,7 +63,6 @@ PUT_NEXT: Final = """
 UPDATE {0}.zkfence_resources SET mark = %s, data = %s, changes = changes + 1
 WHERE resource = %s AND mark = %s AND @@binlog_format <> 'STATEMENT' AND {2}"""
 
-_TOKEN: Final = """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)"""  # the token in a mark's JSON
 # Fast paths for opening a block. They handle only the common cases and fail in all others, which go to the slow path.
 # To fail, they compute ``~0 + 1``, which overflows in every ``sql_mode``; SQL has no assertions outside stored
 # programs. `TAKE_OVER` succeeds if the resource is new, or was last written by an older holder of the same lock.
@@ -72,9 +71,9 @@ INSERT INTO {0}.zkfence_resources (resource, mark, changes) VALUES (%s, %s, 1) O
 changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
     AND INSTR(mark, CONCAT('{{"v":1,"token":"', <token>, '","written":"', <token>, %s)) = 1
     AND mark LIKE '%%","op":%%,"digest":"%%","reply":%%}}') IS NOT TRUE) > 0),
-mark = %s""".replace("<token>", _TOKEN)
+mark = %s""".replace("<token>", """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)""")
 REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
-# Runs after `TAKE_OVER`, `REPLACE_MARK` or `CLAIM`, and fails unless that changed a row and the server is writable and
+# Runs after `TAKE_OVER` or `REPLACE_MARK`, and fails unless that statement changed a row and the server is writable and
 # durable ({2}). The parameter is the SQL that takes the resource's named lock, which must succeed too.
 #
 # It also fails if foreign key checks are off. The insert trigger that enforces floors skips its check while a dump is
@@ -84,16 +83,6 @@ REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
 # The subquery reads nothing: as in `LOCK`, its index hint fails if the table has lost its primary key.
 CONFIRM: Final = """SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND @@foreign_key_checks AND {2} AND %s) IS NOT TRUE),
 @zkfence_unused = (SELECT 1 FROM {0}.zkfence_resources USE INDEX (PRIMARY) WHERE FALSE)"""
-# The fast path for a claim, between `ENSURE_ROW` and `CONFIRM`. It changes the row if the resource is new, or has a
-# valid mark of an older holder of the same lock. The new mark keeps the old one's "written", a quoted token or null.
-_WRITTEN_TOKEN: Final = """IF(SUBSTRING_INDEX(mark, '"', 9) LIKE '%%:null,', 0,
-    CAST(SUBSTRING_INDEX(SUBSTRING_INDEX(mark, '"', 10), '"', -1) AS UNSIGNED))"""
-_WRITTEN: Final = f"""IF({_WRITTEN_TOKEN} > 0, CONCAT('"', {_WRITTEN_TOKEN}, '"'), 'null')"""
-CLAIM: Final = f"""
-UPDATE {{0}}.zkfence_resources SET mark = CONCAT(%s, {_WRITTEN}, %s), changes = changes + 1
-WHERE resource = %s AND IF(mark IS NULL, data IS NULL, {_TOKEN} BETWEEN GREATEST(1, {_WRITTEN_TOKEN}) AND %s
-    AND INSTR(mark, CONCAT('{{{{"v":1,"token":"', {_TOKEN}, '","written":', {_WRITTEN}, %s)) = 1
-    AND mark LIKE '%%","op":%%,"digest":"%%","reply":%%}}}}')"""  # noqa: S608
 FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables
 
 # The outer join makes the queries below return exactly one row, which has NULLs if the resource has no row. To

@@ -298,7 +298,7 @@ def test_round_trip_counts_with_multi_statements_disabled(bench):
 
     handle = store.claim("a", Grant(6))
     run(store, "b", Grant(6))
-    claim, block, pair = (1, 4, 4) if bench.is_mariadb else (5, 8, 10)
+    claim, block, pair = (3, 4, 4) if bench.is_mariadb else (5, 8, 10)
     assert (count(handle.write, b""), count(store.claim, "c", Grant(7))) == (1, claim)
     assert count(run, handle) == count(run, store, "b", Grant(7)) == count(run, store, "new", Grant(7)) == block
     assert count(run, store, grants(8)) == pair
