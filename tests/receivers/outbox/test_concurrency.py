@@ -380,6 +380,21 @@ def test_interrupted_entries_are_retried_one_at_a_time_and_keep_their_tries(env,
     assert seen == [(14, 3), (14, 2), (14, 1)]
 
 
+def test_interruption_of_two_overlapping_retries_costs_neither_a_try(env, send, monkeypatch):
+    """Either may have crashed the relay. The slow one is postponed, so that the other one next runs alone."""
+    monkeypatch.setattr(_relay, "_HUNG_AFTER", 0.05)
+    for resource in "ab":
+        env.add(b"hangs", resource=resource)
+    env.sql("UPDATE {outbox} SET tries = 14, error = '[in flight] 503'")
+    seen = []
+    with relaying(env, send):
+        eventually(lambda: len(send.calls) == 2, "both calls run")
+        with relaying(env, lambda entry: seen.append((entry.resource, entry.tries)), Term(2)):
+            wait_for_sent(env, 1)
+    assert seen == [("b", 14)]
+    assert [(each.resource, each.tries, each.set_aside) for each in env.outbox.failed()] == [("a", 14, False)]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("database", ["postgres"], indirect=True)
 def test_bodies_in_memory_are_bounded_by_the_slots(env):
@@ -413,13 +428,15 @@ def test_entry_that_kills_the_process_beside_a_hung_call_is_the_only_dead_letter
     for token in range(1, 10):
         with process(env, "supervised", token) as relay:
             eventually(
-                lambda: relay.poll() is not None or (env.outbox.status().waiting, len(env.outbox.failed())) == (4, 1),
+                lambda: (
+                    relay.poll() is not None or (env.outbox.status().waiting == 4 and env.outbox.status().dead_letters)
+                ),
                 "the relay dies, or has nothing more to send",
             )
             if relay.poll() is None and env.outbox.status().dead_letters:
                 break
             relay.wait()
-    assert [(each.body, each.set_aside) for each in env.outbox.failed()] == [(b"kills", True)]
+    assert [(each.body, each.set_aside) for each in env.outbox.failed() if each.tries] == [(b"kills", True)]
     assert env.database.count("sent IS NOT NULL AND tries = 1") == 40
 
 
