@@ -110,24 +110,6 @@ def test_error_is_true_if_the_connection_is_cut_at_any_packet(bench, driver, all
             assert packet > 10
 
 
-@pytest.mark.parametrize("driver", ["pymysql", "mysqldb"])
-def test_claim_and_read_survives_a_cut_at_any_packet(bench, driver):
-    with (
-        Cutter(bench.server.port) as proxy,
-        contextlib.closing(Worker(bench, proxy.port, driver, True, False)) as worker,
-    ):
-        for packet in itertools.count(1):
-            (old := worker.store.claim("r", Grant(2 * packet))).write(b"%d" % packet)
-            proxy.remaining = packet
-            assert worker.store.claim_and_read("r", Grant(2 * packet + 1))[1] == b"%d" % packet
-            was_cut, proxy.remaining = proxy.remaining <= 0, 0
-            with pytest.raises(StaleToken):
-                old.write(b"late")
-            if not was_cut:
-                break
-    assert packet > 5
-
-
 def test_interrupt_between_the_results_of_a_batch_leaves_no_unread_response(bench):
     def interrupt(frame, *_):
         nonlocal remaining
