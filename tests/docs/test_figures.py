@@ -20,7 +20,7 @@ def measured(row):
 
 def test_readme_summary_matches_benchmarks():
     rows = (
-        r"`(redis|files|postgres|postgres-orders|mariadb|sqlite)` ",
+        r"`(redis|files|postgres|postgres-value|postgres-orders|mariadb|mariadb-value|sqlite)` ",
         r"`(\w+-(sqlalchemy|django)|.+, on MySQL)",
         "`gateway`",
         "`s3",
