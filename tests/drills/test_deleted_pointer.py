@@ -94,7 +94,7 @@ def test_pointer_that_predates_versioning_is_recovered(drill):
     stale = drill.write_values()
     drill.enable_versioning()
     drill.delete_pointer()
-    bodies = drill.save(" ".join([LIST_OPTIONS, *inline_code(PAGE, "Before you start", "--exclude[^`]*")]))
+    bodies = drill.save(" ".join([LIST_OPTIONS, *inline_code(PAGE, "Steps", "--exclude[^`]*")]))
     [newest] = set(bodies) - {path.stem for path in (drill.saved / "replaced").iterdir()}
     assert (drill.saved / "body" / newest).read_bytes() == b"newest"
 
