@@ -40,20 +40,26 @@ def default_acl(site, other):
         each.client.meta.events.register(event, lambda params, **_: params.setdefault("ACL", "private"))
 
 
-def test_only_put_options_that_are_given_change_the_record(site):
+@pytest.mark.parametrize("put_options", [None, pytest.param({}, marks=pytest.mark.slow)])
+def test_acl_and_tags_end_with_a_warning_when_a_publishing_receiver_lacks_them(site, caplog, put_options):
+    def tags():
+        return site.client.get_object_tagging(Bucket=site.name, Key=f"{site.prefix}/r")["TagSet"]
+
     worker(site, PUBLIC | {"Tagging": "a=b", "CacheControl": "no-cache"}).claim("r", stamp(1)).write(b"first")
-    worker(site).claim("r", stamp(2)).write(b"second")
-    tags = site.client.get_object_tagging(Bucket=site.name, Key=f"{site.prefix}/r")["TagSet"]
-    assert (seen(site), tags) == ((b"second", True), [{"Key": "a", "Value": "b"}])
-    worker(site, {}).claim("r", stamp(3)).write(b"third")
-    worker(site).claim("r", stamp(4)).write(b"fourth")
-    assert (seen(site), site.head()["CacheControl"]) == ((b"fourth", False), "no-cache")
+    worker(site, put_options, publish=False).claim("r", stamp(2)).write(b"second")
+    handle = worker(site, put_options).claim("r", stamp(3))
+    assert (seen(site), tags(), caplog.messages) == ((b"second", True), [{"Key": "a", "Value": "b"}], [])
+    handle.write(b"secret")
+    handle.write(b"another")
+    assert (seen(site), tags(), site.head()["CacheControl"]) == ((b"another", False), [], "no-cache")
+    [warning] = caplog.messages
+    assert "/r loses ACL, Tagging" in warning
 
 
 def test_removed_acl_ends_although_the_original_had_it(site):
     upload(site, "r", b"original", **PUBLIC)
     worker(site, PUBLIC).adopt("r", stamp(1))
-    worker(site, {}).claim("r", stamp(2)).write(b"secret")
+    worker(site).claim("r", stamp(2)).write(b"secret")
     assert seen(site) == (b"secret", False)
 
 
