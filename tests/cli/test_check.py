@@ -17,6 +17,7 @@ import zkfence
 from zkfence import FencedLock
 from zkfence._config._acl_text import format_acl, parse_acl
 from zkfence.cli._app import app
+from zkfence.cli._check._probe import Probe
 from zkfence.testing import LocalEnsemble, LocalRedis
 
 from ..receivers.redis.tools.documented import make_worker
@@ -318,3 +319,23 @@ def test_single_address_of_ensemble_gets_hint_and_stays_healthy() -> None:
         for hosts in (ensemble.hosts, f"{address},{address}"):
             report = check("--zk", hosts)
             assert (report.status, "addresses" in report.findings) == (0, False)
+
+
+@pytest.mark.slow
+def test_ensemble_that_can_lose_writes_gets_hint_and_stays_healthy(monkeypatch):
+    query = Probe.query
+
+    def query_with_version(probe, command):
+        response, port = query(probe, command)
+        line = f"Zookeeper version: {version}-abc, built on 2025-08-19" if version else ""
+        return re.sub("Zookeeper version: .*", line, response), port
+
+    monkeypatch.setattr(Probe, "query", query_with_version)
+    affected = {"3.8.0": True, "3.8.6": True, "3.9.3": True, "3.9.4": False, "3.10.0": False, None: False}
+    with LocalEnsemble(2, durable=False) as ensemble:
+        for version, is_affected in affected.items():
+            report = check("--zk", ensemble.hosts)
+            assert (report.status, "server versions" in report.findings) == (0, is_affected), version
+            if is_affected:
+                hosts = ensemble.hosts.replace(",", ", ")
+                assert report.describe("server versions").startswith(f"ok the version on {hosts} has")

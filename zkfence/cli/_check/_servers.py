@@ -23,6 +23,7 @@ from ._probe import Probe, Unhealthy
 _SAMPLES: Final = 3  # round trips to measure; the median is reported
 _SLOW_WRITE: Final = 1.0  # seconds
 _MIN_VERSION: Final = (3, 6)
+_RECOMMENDED_VERSION: Final = (3, 9, 4)  # see "Lost transactions" in docs/internals/protocol.md
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,7 @@ class ServerState:
     settings: Mapping[str, str] = field(default_factory=dict)
     connections: int | None = None
     is_in_ensemble: bool = False
+    version: tuple[int, ...] = ()  # empty if unknown
 
 
 def check_servers(hosts: Sequence[tuple[str, int]], seconds: float, config: Config) -> list[ServerState]:
@@ -88,6 +90,18 @@ def check_addresses(hosts: Sequence[tuple[str, int]], servers: Sequence[ServerSt
         )
 
 
+def check_versions(servers: Sequence[ServerState]) -> Iterator[Finding]:
+    """Yield a hint if servers have known replication bugs. It is not a warning: Debian offers no newer package."""
+    old = (each.finding.name for each in servers if each.is_in_ensemble and () < each.version < _RECOMMENDED_VERSION)
+    if names := ", ".join(dict.fromkeys(old)):
+        yield Finding(
+            "server versions",
+            Status.OK,
+            f"the version on {names} has rare bugs that can lose writes when servers restart",
+            "Upgrade to ZooKeeper 3.9.4 or later if you can. See `zkfence docs upgrade-zookeeper`",
+        )
+
+
 def _check_host(host: str, port: int, timeout: float, config: Config) -> list[ServerState]:
     name = host_and_port(host, port)
     try:
@@ -122,15 +136,17 @@ def _check_address(name: str, probe: Probe, config: Config) -> ServerState:
         found, advice = unhealthy.args
         return ServerState(Finding(name, Status.WARNING, f"{address}{found}", advice), ip)
     release = re.search(r"\d+(\.\d+)+", stats.get("Zookeeper version", ""))
+    version = tuple(map(int, release[0].split("."))) if release else ()
     advice = ""
-    if release and tuple(map(int, release[0].split("."))) < _MIN_VERSION:
+    if version and version < _MIN_VERSION:
         advice = "zkfence needs ZooKeeper 3.6 or later"
     elif writing > _SLOW_WRITE:
         advice = "Writes are slow. Check the disk of its dataLogDir and the network between the servers"
     facts = f"{mode}, {f'ZooKeeper {release[0]}, ' if release else ''}reads in {_ms(reading)}, writes in {_ms(writing)}"
     finding = Finding(name, Status.WARNING if advice else Status.OK, f"{address}{facts}", advice)
     is_in_ensemble = mode in ("leader", "follower", "observer")
-    return ServerState(finding, ip, True, mode in ("leader", "standalone"), settings, connections, is_in_ensemble)
+    is_leader = mode in ("leader", "standalone")
+    return ServerState(finding, ip, True, is_leader, settings, connections, is_in_ensemble, version)
 
 
 def _parse_fields(response: str, separator: str) -> dict[str, str]:
