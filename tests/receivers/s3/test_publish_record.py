@@ -53,7 +53,7 @@ def test_acl_and_tags_end_with_a_warning_when_a_publishing_receiver_lacks_them(s
     handle.write(b"another")
     assert (seen(site), tags(), site.head()["CacheControl"]) == ((b"another", False), [], "no-cache")
     [warning] = caplog.messages
-    assert "/r loses ACL, Tagging" in warning
+    assert "/r get no ACL, Tagging" in warning
 
 
 def test_removed_acl_ends_although_the_original_had_it(site):
