@@ -322,7 +322,7 @@ def test_single_address_of_ensemble_gets_hint_and_stays_healthy() -> None:
 
 
 @pytest.mark.slow
-def test_ensemble_that_can_lose_writes_gets_hint_and_stays_healthy(monkeypatch):
+def test_ensemble_that_can_lose_writes_gets_warning_and_stays_healthy(monkeypatch):
     query = Probe.query
 
     def query_with_version(probe, command):
@@ -338,4 +338,4 @@ def test_ensemble_that_can_lose_writes_gets_hint_and_stays_healthy(monkeypatch):
             assert (report.status, "server versions" in report.findings) == (0, is_affected), version
             if is_affected:
                 hosts = ensemble.hosts.replace(",", ", ")
-                assert report.describe("server versions").startswith(f"ok the version on {hosts} has")
+                assert report.describe("server versions").startswith(f"warning the version on {hosts} can lose")

@@ -23,7 +23,7 @@ from ._probe import Probe, Unhealthy
 _SAMPLES: Final = 3  # round trips to measure; the median is reported
 _SLOW_WRITE: Final = 1.0  # seconds
 _MIN_VERSION: Final = (3, 6)
-_RECOMMENDED_VERSION: Final = (3, 9, 4)  # see "Lost transactions" in docs/internals/protocol.md
+_FIXED_VERSION: Final = (3, 9, 4)  # see "Lost transactions" in docs/internals/protocol.md
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +38,10 @@ class ServerState:
     connections: int | None = None
     is_in_ensemble: bool = False
     version: tuple[int, ...] = ()  # empty if unknown
+
+    @property
+    def is_standalone(self) -> bool:
+        return self.is_leader and not self.is_in_ensemble
 
 
 def check_servers(hosts: Sequence[tuple[str, int]], seconds: float, config: Config) -> list[ServerState]:
@@ -91,14 +95,14 @@ def check_addresses(hosts: Sequence[tuple[str, int]], servers: Sequence[ServerSt
 
 
 def check_versions(servers: Sequence[ServerState]) -> Iterator[Finding]:
-    """Yield a hint if servers have known replication bugs. It is not a warning: Debian offers no newer package."""
-    old = (each.finding.name for each in servers if each.is_in_ensemble and () < each.version < _RECOMMENDED_VERSION)
+    """Yield a warning if servers have known replication bugs. They do not affect a standalone server."""
+    old = (each.finding.name for each in servers if each.is_in_ensemble and () < each.version < _FIXED_VERSION)
     if names := ", ".join(dict.fromkeys(old)):
         yield Finding(
             "server versions",
-            Status.OK,
-            f"the version on {names} has rare bugs that can lose writes when servers restart",
-            "Upgrade to ZooKeeper 3.9.4 or later if you can. See `zkfence docs upgrade-zookeeper`",
+            Status.WARNING,
+            f"the version on {names} can lose writes when servers restart, and a lock can then have two holders",
+            "Upgrade to ZooKeeper 3.9.4 or later, in the order that `zkfence docs upgrade-zookeeper` gives",
         )
 
 
