@@ -24,6 +24,9 @@ Changing the id: `zkfence namespace adopt` writes a new namespace id in the same
 verifies the id after it has created its contender node, so a contender in a counter path that was created after that
 transaction always has the new id. Once all locks at or below the cutoff are raised, only such counter paths remain, so
 no valid grant has the old id.
+
+Servers that disagree: a client reads from its own server, but the leader judges its transactions. If one of the two has
+lost data, a transaction that was built from a fresh read can be rejected every time, so the attempts are limited.
 """
 
 from collections.abc import Sequence
@@ -65,6 +68,12 @@ _MAX_TRANSACTION_BYTES: Final = 512 * 1024  # ZooKeeper drops a connection that 
 _PATH_OVERHEAD: Final = 20  # bytes per path in a transaction
 _BLOCKED_BY_WRITER: Final = ("x-", "r-")  # prefixes of the contenders that an exclusive holder blocks
 _SEMAPHORE: Final = "s"
+_MAX_ATTEMPTS: Final = 40  # about 8 seconds of backoff
+_MAX_FUTILE_ATTEMPTS: Final = 3  # deletions of a lock that are rejected although no read shows a change
+_MAY_DISAGREE: Final = (
+    "ZooKeeper's servers may disagree. Run `zkfence check --compare-all`, and rebuild the server that differs before "
+    "you repeat the repair (`zkfence docs repair`)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,8 +183,11 @@ def raise_cutoff(
         reasons = objections(before, after)
         if reasons and not force:
             raise RepairRefused("; ".join(reasons))
+        if tries == _MAX_ATTEMPTS:
+            raise RepairRefused(f"{tries} attempts to raise {layout.epoch} failed. {_MAY_DISAGREE}")
         if snapshot is None:
             yield from create_namespace(layout, after.identity.to_data(), after.issued)
+            tries += 1
             continue
         identity, issued = snapshot.state.identity, snapshot.state.issued
         outcomes = {
@@ -257,9 +269,10 @@ def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: b
 
     To raise a lock that has contenders, the repair first acquires it, and passes that attempt as ``own``. The attempt's
     node and the waiters behind it are then deleted too, and the waiters requeue in the recreated lock. Raises
-    `NamespaceDamaged` or `SessionLost`.
+    `RepairRefused` if the deletion keeps failing, `NamespaceDamaged` or `SessionLost`.
     """
     tries = 0
+    rejected: list[list[int]] = []  # for each rejected deletion, when the nodes' children had last changed
     while True:
         # Read the epoch last. A placeholder that becomes a lock between the reads would otherwise appear busy in epoch
         # 1.
@@ -294,13 +307,17 @@ def raise_lock(lock: str, cutoff: int, own: Attempt | None = None, *, dry_run: b
         to_delete = [*inside, *existing, lock]
         if sum(len(path) + _PATH_OVERHEAD for path in to_delete) > _MAX_TRANSACTION_BYTES:
             return RaiseResult(RaiseStatus.BUSY, inside[-1])
+        versions = [unwrap(listing).stat.pzxid for listing in (children, *existing.values())]
+        if tries == _MAX_ATTEMPTS or rejected.count(versions) == _MAX_FUTILE_ATTEMPTS:
+            raise RepairRefused(f"{tries} attempts to raise the lock failed. {_MAY_DISAGREE}")
         try:
             yield from send_one(Multi(tuple(Delete(path) for path in to_delete)))
         except NoNode, NotEmpty:  # a contender joined or left concurrently
+            rejected.append(versions)
             yield Backoff(tries)
             tries += 1
         except ConnectionLost:
-            continue  # the next read shows whether the deletion was applied
+            tries += 1  # the next read shows whether the deletion was applied
         else:
             if own is not None:
                 own.clear_node()
