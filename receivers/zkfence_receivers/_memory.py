@@ -2,7 +2,9 @@
 
 import threading
 from collections.abc import Iterator
+from functools import partial
 
+from ._listing import Listed
 from ._receiver import Receiver
 from ._request import ABSENT, EXISTED, Reply, Request
 from ._reset import Reset
@@ -54,6 +56,11 @@ class MemoryReceiver(Receiver):
                 )
             self._marks[reset.resource] = reset.after
             self.resets.append(reset.to_json())
+
+    def _list_pages(self, prefix: str) -> Iterator[list[Listed]]:
+        with self._lock:
+            names = list(self._marks)
+        yield [Listed(name, partial(self._marks.get, name)) for name in names]
 
     def _check_retirement(self, *, all_upgraded: bool) -> None:
         pass

@@ -1,7 +1,7 @@
 """Recording proxies for receivers."""
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -167,6 +167,9 @@ class RecordedReceiver(Receiver):
     def size(self, resource: str) -> int | None:
         return self._receiver.size(resource)
 
+    def resources(self, prefix: str = "") -> Iterator[str]:
+        return self._receiver.resources(prefix)
+
     def snapshot(self, resource: str) -> Snapshot | None:
         return self._receiver.snapshot(resource)
 
@@ -196,3 +199,6 @@ class RecordedAsyncReceiver(receivers_aio.Receiver):
 
     async def size(self, resource: str) -> int | None:
         return await self._receiver.size(resource)
+
+    def resources(self, prefix: str = "") -> AsyncIterator[str]:
+        return self._receiver.resources(prefix)

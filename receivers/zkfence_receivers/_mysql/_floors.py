@@ -164,12 +164,17 @@ def check_enforced(sessions: MySQLSessionPool, settings: MySQLSettings) -> None:
             session.run("ROLLBACK")
 
 
-def floors(sessions: MySQLSessionPool) -> dict[str, Token]:
+def floors(sessions: MySQLSessionPool, *, must_read: bool = False) -> dict[str, Token]:
+    """Return the floors by prefix. A user who may not read them gets none, or with ``must_read`` an error."""
     try:
         return {bytes(prefix).decode(): Token(int(token)) for prefix, token in _run(sessions, _READ).fetchall()}
     except StoreFailed as error:
         cause = error.__cause__
-        if isinstance(cause, pymysql.Error) and code_of(cause) in (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR):
+        code = code_of(cause) if isinstance(cause, pymysql.Error) else None
+        if must_read and code == ER.TABLEACCESS_DENIED_ERROR:
+            advice = "Use an account that has SELECT on zkfence_floors, or on the whole database"
+            raise StoreFailed("", f"the floors could not be read. {advice} ({cause})") from cause
+        if code in (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR):
             return {}
         raise
 

@@ -17,6 +17,7 @@ accepted change produces a new ETag.
   and ``_backoff`` schedules retries.
 - ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
 - ``_publish`` keeps a copy of the current value for other readers, and ``_record`` stores its key and options.
+- ``_listing`` lists the resources, and records the names that do not fit into a key.
 - ``_s3_multipart`` uploads in parts, ``_reader`` reads byte ranges, and ``_threads`` runs requests concurrently.
 - ``_probe`` tests conditional writes, and ``_lifecycle`` checks S3 lifecycle rules.
 - ``_services`` recognizes SeaweedFS, Ceph, MinIO and R2, and describes how they differ from Amazon S3.

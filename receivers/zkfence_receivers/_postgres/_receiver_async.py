@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 import psycopg
 
 from .._health import Durability, StoreReport
+from .._listing import Listed
 from .._receiver_async import Handle, Receiver
 from .._request import Reply, Request
 from .._reset import Reset
@@ -18,7 +19,7 @@ from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import AsyncSqlAlchemySession, Joined, async_orm_block, orm_write_guard, watch_orms
 from ..words import Action, Claimant, Mark, ReceiverError, Stamp, Stamps, Token, check_name
-from . import _health, _protected_tables
+from . import _health, _listing, _protected_tables
 from ._connections import limit_of
 from ._connections_async import DatabaseArg, connections_of
 from ._drivers import is_lost, status_of
@@ -158,6 +159,12 @@ class PostgresReceiver(Receiver):
 
     async def put_reset(self, reset: Reset) -> None:
         await self._run(self._protocol.put_reset(reset))
+
+    async def _list_pages(self, prefix: str) -> AsyncIterator[list[Listed]]:
+        start: str | None = ""
+        while start is not None:
+            page, start = await self._run(_listing.read_page(self._protocol, prefix, start))
+            yield page
 
     async def _floors(self) -> dict[str, Token]:
         return await self._run(self._protocol.floors())

@@ -6,9 +6,11 @@ qualified with ``main``, because a temporary table of the same name would take p
 
 import sqlite3
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
+from urllib.parse import unquote
 
+from .._listing import PAGE_SIZE, Listed
 from .._request import Request
 from .._reset import Reset
 from .._sql._health import columns_by_table, foreign_table
@@ -86,6 +88,9 @@ LEFT JOIN main.zkfence_data AS d ON d.resource = r.resource
 """  # noqa: S608  # constants
 _SELECT_MARK: Final = _SELECT % "NULL"
 _SELECT_DATA: Final = _SELECT % "d.data"
+_PAGE: Final = f"""
+SELECT m.resource, {_MARK} FROM main.zkfence_marks AS m WHERE m.resource >= ?1 ORDER BY m.resource LIMIT {PAGE_SIZE}
+"""  # noqa: S608  # constants
 # SQLite gets the length of a BLOB without reading it. The value is text only if external SQL stored it.
 _SIZE: Final = """
 SELECT CASE typeof(data) WHEN 'blob' THEN length(data) ELSE length(CAST(data AS BLOB)) END
@@ -133,6 +138,19 @@ def read_state(connection: sqlite3.Connection, resource: str, *, data: bool = Fa
     if isinstance(content, str):  # stored by external SQL
         content = content.encode()
     return ResourceState(_read_mark(resource, mark), bool(present), content)
+
+
+def read_page(connection: sqlite3.Connection, prefix: str, *, start: str) -> tuple[list[Listed], str | None]:
+    """Return the marks from the key ``start`` on, and the next page's ``start``, or ``None`` at the end."""
+    first = encode_component(prefix)
+    rows = connection.execute(_PAGE, (max(first, start),)).fetchall()
+    page = []
+    for key, *mark in rows:
+        resource = unquote(key)
+        page.append(Listed(resource, partial(_read_mark, resource, mark)))
+    if len(rows) < PAGE_SIZE or not rows[-1][0].startswith(first):
+        return page, None
+    return page, rows[-1][0] + " "  # a space sorts before every character of an encoded name
 
 
 def size_of(connection: sqlite3.Connection, resource: str) -> int | None:

@@ -30,8 +30,8 @@ Some tests need optional hooks of `Harness`. If a hook is missing, the test is s
 List a hook in ``required`` to make its absence a failure.
 
 The suite covers token comparison, atomicity, durability, lock pinning, reordered and duplicate requests, failed
-changes, readers, streams, snapshots and datasets. It kills processes but does not simulate power failures, so it cannot
-detect a store that acknowledges writes before they reach the disk.
+changes, readers, streams, snapshots, datasets and listing. It kills processes but does not simulate power failures, so
+it cannot detect a store that acknowledges writes before they reach the disk.
 
 Source layout, for maintainers:
 

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any
 
 from .. import aio
@@ -67,6 +67,11 @@ class BlockingReceiver(Receiver):
     def size(self, resource: str) -> int | None:
         return self._loop.run(self.receiver.size(resource))
 
+    def resources(self, prefix: str = "") -> Iterator[str]:
+        names = self.receiver.resources(prefix)
+        while (name := self._loop.run(_next_name(names))) is not None:
+            yield name
+
     def perform(self, request: Request) -> Reply:
         return self._loop.run(self.receiver.perform(request))
 
@@ -88,6 +93,10 @@ class BlockingHandle(Handle):
 
     def delete(self) -> bool:
         return self._loop.run(self._handle.delete())
+
+
+async def _next_name(names: AsyncIterator[str]) -> str | None:
+    return await anext(names, None)
 
 
 def open_blocking(open_one: Callable[[], Opened]) -> Receiver:

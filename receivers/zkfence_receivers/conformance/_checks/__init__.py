@@ -5,7 +5,7 @@
 - ``_request_order`` tests duplicate, late and failed requests, and ``_invalid_input`` invalid input.
 - ``_admission`` compares the receiver with `admit`, and ``_races`` runs concurrent clients.
 - ``_durability`` tests crashes, format versions and resets.
-- ``_staging`` tests streams, snapshots and datasets.
+- ``_staging`` tests streams, snapshots and datasets, and ``_listing`` the listing of resources.
 """
 
 from ._suite import ReceiverConformance

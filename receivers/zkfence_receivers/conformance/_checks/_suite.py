@@ -8,6 +8,7 @@ from ._claims import ClaimChecks
 from ._durability import DurabilityChecks
 from ._holders import HolderChecks
 from ._invalid_input import InputChecks
+from ._listing import ListingChecks
 from ._races import RaceChecks
 from ._readers import ReaderChecks
 from ._request_order import RequestChecks
@@ -22,6 +23,7 @@ class ReceiverConformance(
     InputChecks,
     AdmissionChecks,
     StagingChecks,
+    ListingChecks,
     RaceChecks,
     DurabilityChecks,
 ):
