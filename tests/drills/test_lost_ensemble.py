@@ -1,52 +1,16 @@
 """Drill of docs/runbooks/repair.md, "ZooKeeper was rebuilt", with workers that return before the operator does."""
 
-import os
-import re
 import shlex
 import shutil
 
-import pytest
-
 import zkfence
-from zkfence_receivers import MySQLReceiver, PostgresReceiver, SqliteReceiver, Stamp, Token, WrongNamespace
-from zkfence_receivers.words import MAX_TOKEN
+from zkfence_receivers import WrongNamespace
 
 from .tools.ledgers import ACCOUNTS
-from .tools.procedures import Operator, code_blocks, run
+from .tools.procedures import code_blocks, run
 
 BUSY, DORMANT = ACCOUNTS[:-8], ACCOUNTS[-8:]
 PAUSED = DORMANT[4]
-
-
-def overestimated_token(dsn: str) -> str:
-    query, *_ = code_blocks("repair.md", "Before you repair")
-    return Operator({"host=db.example dbname=shop": dsn}).run(query).removeprefix("--above ")
-
-
-@pytest.mark.parametrize("kind", ["psql", "mysql", "sqlite3"])
-def test_query_prints_argument_above_marks_and_open_floors(request, tmp_path, kind):
-    (query,) = (each for each in code_blocks("repair.md", "Before you repair") if each.startswith(kind))
-    if kind == "psql":
-        address = {"host=db.example dbname=shop": (url := request.getfixturevalue("postgres"))}
-        (store := PostgresReceiver(url)).migrate()
-    elif kind == "mysql":
-        server, database = request.getfixturevalue("zkfence_mariadb"), f"repair_{os.urandom(6).hex()}"
-        with server.connect() as connection, connection.cursor() as cursor:
-            cursor.execute(f"CREATE DATABASE {database}")
-        login = f"--no-defaults -h {server.host} -P {server.port} -u root -p{server.password}"
-        address = {"-h db.example shop": f"{login} {database}"}
-        (store := MySQLReceiver(server.url_at(server.port, database))).migrate(routines=True)
-    else:
-        address, store = {"/srv": str(tmp_path)}, SqliteReceiver(tmp_path / "shop.db")
-    printed = Operator(address).run
-
-    with store:
-        for resource, token in (("low", Token.of(2, 5)), ("high", Token.of(17, 41))):
-            store.claim(resource, Stamp(token, f"id/{resource}"))
-        assert printed(re.sub(r" +UNION.*\n", "", query)) == "--above 1000017.0"
-        store._raise_floor("id/order-", Token.of(30, 0), all_upgraded=True)
-        store._raise_floor("closed/order-", MAX_TOKEN, all_upgraded=True)
-        assert printed(query) == "--above 1000030.0"
 
 
 def test_all_accounts_recover_after_late_adoption(bank, ensemble):
@@ -82,7 +46,8 @@ def test_all_accounts_recover_after_late_adoption(bank, ensemble):
 
     bank.retirement.stop()  # its next run would hide whether the documented command works
     advised = shlex.split(bank.errors[0].command)
-    run(bank, adopt, id=advised[advised.index("--id") + 1], above=overestimated_token(bank.ledger.url))
+    adopt = adopt.replace("--above-store ANOTHER_STORE_URL", "").replace("STORE_URL", shlex.quote(bank.ledger.url))
+    run(bank, adopt, id=advised[advised.index("--id") + 1])
     locked_out = bank.locked_out()
     assert PAUSED in locked_out
     assert locked_out.isdisjoint(of_lost_id)

@@ -74,12 +74,9 @@ def site(kind, cleanup, tmp_path):
 
 
 def adopt_lost_id(site):
-    token, lost_id, _ = site.show("repair.md", "ZooKeeper was rebuilt")
-    if isinstance(site.store, Postgres):
-        above = site.store.run(code_blocks("repair.md", "Querying an SQL store")[0])
-    else:
-        above = f"--above {int(token.partition('.')[0]) + 1_000_000}.0"
-    site.run(code_blocks("repair.md", "ZooKeeper was rebuilt")[0], {"LOST ID": lost_id, "--above TOKEN": above})
+    _, lost_id, _ = site.show("repair.md", "ZooKeeper was rebuilt")
+    stores = {"STORE_URL --above-store ANOTHER_STORE_URL": '"$STORE_URL"'}
+    site.run(code_blocks("repair.md", "ZooKeeper was rebuilt")[0], {"LOST ID": lost_id} | stores)
 
 
 @pytest.mark.parametrize("kind", [Postgres, Redis])

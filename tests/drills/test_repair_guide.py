@@ -11,6 +11,8 @@ from zkfence_receivers import FileReceiver, OutcomeUnknown, RedisReceiver, Wrong
 from .tools.bad_backups import must_fail
 from .tools.procedures import Operator, code_blocks, inline_code
 
+STORES = "--above-store STORE_URL --above-store ANOTHER_STORE_URL"
+
 
 def test_epochs_stay_below_known_epoch_plus_locks_created_since(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     def epoch(name: str, **options: bool) -> int:
@@ -22,10 +24,10 @@ def test_epochs_stay_below_known_epoch_plus_locks_created_since(zkfence_ensemble
     assert epoch("hourly") == known  # a recent token need not have a recent epoch
     assert known < max(created) <= known + len(created)
 
-    (repair,) = code_blocks("repair.md", "ZooKeeper was restored from an older copy")
+    (repair,) = code_blocks("repair.md", "Raise the epoch")
     run = Operator({"zk1:2181,zk2:2181,zk3:2181": f"{zkfence_ensemble.hosts} --namespace {zkfence_namespace}"}).run
-    run(repair, status=2)
-    run(repair.replace("TOKEN", "1000007.0"))
+    run(must_fail(repair))
+    run(repair.replace(STORES, "--above 1000007.0"))
     existing = 1 + 5 + 3
     assert 1_000_007 < epoch("new") <= 1_000_007 + existing + 1
 
@@ -47,7 +49,7 @@ def test_only_data_key_keeps_redis_resource_locked_out(zkfence_ensemble, zkfence
         with lock("total") as grant, (order := store.claim("order-total", grant)).pipeline() as pipeline:
             pipeline.set(order.key("total"), "7")
         adopt, retire, _ = code_blocks("repair.md", "ZooKeeper was rebuilt")
-        adopt = adopt.replace("TOKEN", "1000007.0")
+        adopt = adopt.replace(STORES, "--above 1000007.0")
         operator.run(must_fail(adopt))
         operator.run(adopt.replace("LOST ID", os.urandom(16).hex()))
         operator.run(f"{retire} --all-upgraded")

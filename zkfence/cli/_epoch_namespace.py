@@ -9,10 +9,13 @@ from zkfence_receivers.words import Token
 
 from .._admin._repair import Remaining, Repair, plan, read_namespace_id, repair
 from .._config._settings import Config
+from .._connect import Client
 from ._options import DryRun, Json, Yes, parse_duration, parse_token
 from ._output import Output, confirm, fail
 from ._progress import progress
 from ._zookeeper import with_config, zookeeper
+lazy from ._above_stores import StoreCutoff
+lazy from ._stores import exit_on_error, store_at
 
 _MAX_SHOWN: Final = 10  # maximum number of locks listed in text output
 _EXIT_REMAINING = 3
@@ -22,9 +25,17 @@ namespace: Final = typer.Typer(no_args_is_help=True, help="Show the namespace id
 
 
 Above = Annotated[
-    Token,
+    Token | None,
     typer.Option(
         "--above", metavar="TOKEN", parser=parse_token, help="Highest token plus a margin; see `zkfence docs repair`."
+    ),
+]
+AboveStores = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--above-store",
+        metavar="URL",
+        help="Find the highest token in this store, and add the margin. Repeat it for every store that workers use.",
     ),
 ]
 Wait = Annotated[
@@ -37,32 +48,38 @@ Id = Annotated[str, typer.Option("--id", metavar="ID", help="Id of the lost name
 @epoch.command("raise")
 @with_config
 def raise_epoch(
-    above: Above,
     config: Config,
+    above: Above = None,
+    above_stores: AboveStores = None,
     wait: Wait = 30.0,
     dry_run: DryRun = False,
     yes: Yes = False,
     force: Force = False,
     as_json: Json = False,
 ) -> None:
-    """Make all locks issue tokens above TOKEN.
+    """Make all locks issue tokens above those in the stores (--above-store), above TOKEN, or above both.
 
-    Use this after ZooKeeper was restored from a backup, when claims fail with TokenRegressed. The command raises each
-    lock, which means moving it to a higher epoch. Free locks are raised immediately. A held lock is never taken from
-    its holder: the command waits up to --wait in total for such locks to be released, and then lists those that it
-    could not raise. The command never lowers a token, and is safe to repeat and to run while workers are active.
+    Use this when claims fail with TokenRegressed, because ZooKeeper has lost transactions or was restored from a
+    backup. First make sure that its servers agree; see `zkfence docs repair`.
+
+    The command raises each lock, which means moving it to a higher epoch. Free locks are raised immediately. A held
+    lock is never taken from its holder: the command waits up to --wait in total for such locks to be released, and then
+    lists those that it could not raise. The command never lowers a token, and is safe to run while workers are active.
+    To continue an unfinished repair, pass the --above that it printed, because --above-store would start a new one.
 
     Exit status: 0 if all locks were raised; 1 on failure; 2 for invalid arguments; 3 if some locks were not raised.
     """
-    _RepairCommand(above, config, None, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
+    command = _RepairCommand(above, above_stores or [], config, None, as_json)
+    command.run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 
 @namespace.command("adopt")
 @with_config
 def adopt_namespace(
     namespace_id: Id,
-    above: Above,
     config: Config,
+    above: Above = None,
+    above_stores: AboveStores = None,
     wait: Wait = 30.0,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -71,7 +88,7 @@ def adopt_namespace(
 ) -> None:
     """Give a rebuilt ensemble the namespace id of a lost one.
 
-    This fixes WrongNamespace, and raises tokens above TOKEN like `zkfence epoch raise`, with the same exit statuses.
+    This fixes WrongNamespace, and raises tokens like `zkfence epoch raise`, with the same exit statuses.
 
     Use it ONLY if the old ensemble is permanently down and its workers are stopped. Two running ensembles with the same
     id grant each lock twice, and stores cannot distinguish them. If a worker is merely connected to the wrong ensemble,
@@ -82,7 +99,8 @@ def adopt_namespace(
     id, claims of those resources fail with WrongNamespace until `zkfence receiver retire` removes their marks. Some
     marks cannot be removed; see `zkfence docs repair`.
     """
-    _RepairCommand(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
+    command = _RepairCommand(above, above_stores or [], config, namespace_id, as_json)
+    command.run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 
 @namespace.command("id")
@@ -99,8 +117,15 @@ def show_id(config: Config) -> None:
 class _RepairCommand:
     """Shows a repair plan, prompts for confirmation, applies the plan and reports the result."""
 
-    def __init__(self, above: Token, config: Config, namespace_id: str | None, as_json: bool) -> None:
+    def __init__(
+        self, above: Token | None, addresses: list[str], config: Config, namespace_id: str | None, as_json: bool
+    ) -> None:
+        if above is None and not addresses:
+            raise typer.BadParameter("pass --above-store URL for each store, or --above TOKEN")
         self._above = above
+        with exit_on_error():
+            self._stores = [store_at(address) for address in addresses]
+        self._store_fields: dict[str, Any] = {}
         self._config = config
         self._namespace_options: dict[str, Any] = {"namespace": config.namespace, "namespace_id": namespace_id}
         self._output = Output(as_json)
@@ -108,8 +133,9 @@ class _RepairCommand:
 
     def run(self, *, wait: float, dry_run: bool, yes: bool, force: bool) -> None:
         with zookeeper(self._config) as client:
+            above = self._choose_cutoff(client)
             with progress("reading locks") as callback:
-                planned = plan(client, self._above, on_progress=callback, **self._namespace_options)
+                planned = plan(client, above, on_progress=callback, **self._namespace_options)
             self._show_plan(planned)
             if dry_run:
                 self._finish(planned, dry_run=True)
@@ -118,8 +144,25 @@ class _RepairCommand:
             confirm(yes)
             with progress("raising locks") as callback:
                 options = {"wait": wait, "force": force, **self._namespace_options}
-                done = repair(client, self._above, on_waiting=self._report_waiting, on_progress=callback, **options)
+                done = repair(client, above, on_waiting=self._report_waiting, on_progress=callback, **options)
         self._finish(done, dry_run=False)
+
+    def _choose_cutoff(self, client: Client) -> Token:
+        if not self._stores:
+            assert self._above is not None
+            return self._above
+        namespace_id = self._namespace_options["namespace_id"] or read_namespace_id(client, self._config.namespace)
+        if namespace_id is None:
+            fail(
+                f"There is no namespace {self._config.namespace}. No changes were made. If ZooKeeper was rebuilt, run "
+                "`zkfence namespace adopt`. Otherwise check the ensemble, chroot and namespace."
+            )
+        found = StoreCutoff(self._stores, namespace_id, self._output)
+        self._store_fields = found.as_json()
+        above = max(found.above, self._above or found.above)
+        self._echo(f"  cutoff     --above {above.dotted}")
+        self._echo("             If the repair does not finish, rerun it with this option instead of --above-store.")
+        return above
 
     def _show_plan(self, planned: Repair) -> None:
         self._echo(f"ZooKeeper {self._config.hosts}, namespace {planned.namespace}")
@@ -144,7 +187,7 @@ class _RepairCommand:
         self._echo(f"  waiting for lock {busy.lock_name!r}: {busy.why}")
 
     def _finish(self, repair: Repair, *, dry_run: bool) -> NoReturn:
-        self._output.print_json(asdict(repair) | {"above": str(repair.above), "dry_run": dry_run})
+        self._output.print_json(asdict(repair) | {"above": str(repair.above), "dry_run": dry_run} | self._store_fields)
         if dry_run:
             self._echo("Dry run. No changes were made.")
             raise typer.Exit
@@ -153,9 +196,10 @@ class _RepairCommand:
             raise typer.Exit
         self._echo(
             f"{repair.retired} locks were raised, {len(repair.remaining)} remain below: their next tokens may be "
-            "rejected. Run this again when they are free:"
+            f"rejected. When they are free, run this again with --above {repair.above.dotted} and no --above-store:"
         )
         self._list_remaining(repair.remaining)
+        self._echo("If a holder no longer exists, ZooKeeper's servers may disagree; see `zkfence docs repair`.")
         raise typer.Exit(_EXIT_REMAINING)
 
     def _list_remaining(self, remaining: tuple[Remaining, ...]) -> None:
