@@ -7,7 +7,6 @@ listing, but at most 10 seconds.
 """
 
 import argparse
-import os
 import subprocess
 import sys
 import tempfile
@@ -90,7 +89,6 @@ def _run_store(name: str, scale: float) -> None:
         store.claim("busy", Stamp(Token(next(_tokens)), "id/busy"))  # the first request also checks the store
         for numbers in (range(size // 10), range(size // 10, size)):
             load(numbers)
-            os.sync()  # or the worker would wait for the load's writes
             for label, program in (("resources()", _NAMES), ("receiver list", _COMMAND)):
                 run = _measure(program, url, store, numbers.stop)
                 end = time.monotonic() + min(run.seconds, _MAX_BASELINE)

@@ -92,6 +92,7 @@ def _files(stack: ExitStack) -> Store:
         for name in map(_name, numbers):
             Path(root, ".zkfence", f"{name}.lock").touch()
             Path(root, ".zkfence", f"{name}.mark").write_bytes(encode_record(SidecarRecord(name, _MARK, 1, 0)))
+        os.sync()  # or the worker would wait for these writes
 
     return root, load
 

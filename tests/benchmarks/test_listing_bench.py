@@ -7,7 +7,7 @@ from benchmarks.listing import main
 
 
 @pytest.mark.parametrize(
-    "store", [pytest.param(each, marks=() if each == "files" else pytest.mark.long) for each in STORES]
+    "store", [pytest.param(each, marks=() if each == "sqlite" else pytest.mark.long) for each in STORES]
 )
 def test_both_programs_list_both_sizes(capsys, store):
     main(["--only", store, "--scale", "0.0005"])
