@@ -24,6 +24,7 @@ RELEASES: Final = {
     "0.7.0": "dec0c118",
     "0.9.0": "efafd302",
     "0.10.0": "a18f4b9b",
+    "0.11.0": "8eff99b7",
 }
 LAST_RELEASE: Final = list(RELEASES)[-1]
 
