@@ -19,7 +19,7 @@ ORMS = {
 from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
-engine = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(DSN))
+engine = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(DSN), pool_pre_ping=True)
 engine.connect().close()
 session = Session(engine)
 """,
@@ -76,15 +76,10 @@ def dsn():
         yield server.dsn
 
 
-@pytest.mark.parametrize("is_closed", [False, True])
-@pytest.mark.parametrize("orm", ORMS)
-@pytest.mark.parametrize("server", SERVERS)
-def test_child_is_refused_until_the_lines_are_added(dsn, redis_server, tmp_path, server, orm, is_closed):
+def result_of_job(dsn, redis_server, tmp_path, server, *lines):
     from celery import Celery
 
-    [function] = [block.code for block in blocks(CHANGELOG) if f"close_connections():  # {orm}" in block.code]
-    [call] = re.findall(rf"^\| {server} \| `(.*?)`", CHANGELOG.read_text(), re.MULTILINE)
-    (tmp_path / "service.py").write_text("\n".join([HEAD, ORMS[orm], function, call * is_closed, MAIN]))
+    (tmp_path / "service.py").write_text("\n".join([HEAD, *lines, MAIN]))
     broker = f"redis://{redis_server}"
     if server == "Celery":
         with Celery(broker=broker) as tasks:
@@ -95,4 +90,20 @@ def test_child_is_refused_until_the_lines_are_added(dsn, redis_server, tmp_path,
     environment = {"DSN": dsn, "BROKER_URL": broker, "HOME": str(tmp_path)}  # gunicorn creates a control socket there
     with Program(SERVERS[server].split(), tmp_path, environment, tmp_path / "log") as program:
         [result] = program.wait_for("the job has (.*)")
+    return result
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+@pytest.mark.parametrize("orm", ORMS)
+@pytest.mark.parametrize("server", SERVERS)
+def test_child_is_refused_until_the_lines_are_added(dsn, redis_server, tmp_path, server, orm, is_closed):
+    [function] = [block.code for block in blocks(CHANGELOG) if f"close_connections():  # {orm}" in block.code]
+    [call] = re.findall(rf"^\| {server} \| `(.*?)`", CHANGELOG.read_text(), re.MULTILINE)
+    result = result_of_job(dsn, redis_server, tmp_path, server, ORMS[orm], function, call * is_closed)
     assert result == "committed" if is_closed else "another process shares this connection" in result
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_child_works_if_a_fork_hook_replaces_its_pool(dsn, redis_server, tmp_path, server):
+    [hook] = [block.code for block in blocks(CHANGELOG) if "register_at_fork" in block.code]
+    assert result_of_job(dsn, redis_server, tmp_path, server, ORMS["SQLAlchemy"], hook) == "committed"

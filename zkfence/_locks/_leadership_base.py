@@ -44,6 +44,11 @@ class TermBase[G: GrantBase]:
         self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling and an early loss warning
         self._is_ended = False
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the leadership was stopped, as during a shutdown, so that no other term follows this one."""
+        return self._should_stop()
+
     def _has_ended(self) -> bool:
         """Return whether the term has ended. It never resumes, because the leader may already have stopped working."""
         self._is_ended = self._is_ended or self._should_stop() or self.grant.remaining() <= self._grace_period

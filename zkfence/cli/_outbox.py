@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, cast
 
 import typer
 
-from zkfence_receivers import Outbox
+from zkfence_receivers import Outbox, OutboxStatus
 
 from .._config._settings import Config
 from .._locks._lock import FencedLock
@@ -27,14 +27,23 @@ Stopped = Annotated[
 
 
 def show(store: StoreAdapter, limit: Limit = 20, as_json: Json = False) -> None:
-    """Show the backlog and the failed entries, dead letters first. Bodies are never shown.
+    """Show the backlog, the failed entries with dead letters first, and the number of permanent failures.
+
+    Bodies are never shown.
 
     Exit status: 0 on success, even with dead letters, 1 if the outbox cannot be read, 2 for invalid arguments.
     """
+    output = Output(as_json)
     with _opened(store, read_only=True) as (box, where):
-        status, output = box.status(limit=limit), Output(as_json)
-    output.print_json({"where": where, **asdict(status)})
-    output.echo(f"outbox    in {where}")
+        status = box.status(limit=limit)
+        output.echo(f"outbox    in {where}")
+        _show_backlog(output, status, limit)
+        permanent_failures = box.count_permanent_failures()  # last, because it reads the whole table
+    output.echo(f"Permanent failures, which block nothing and are not retried: {permanent_failures:,}")
+    output.print_json({"where": where, **asdict(status), "permanent_failures": permanent_failures})
+
+
+def _show_backlog(output: Output, status: OutboxStatus, limit: int) -> None:
     oldest = f", the oldest for {format_duration(status.oldest_age)}" if status.waiting else ""
     output.echo(f"waiting   {status.waiting:,}{oldest}")
     output.echo(f"failed    {status.failed:,}, of which dead letters: {status.dead_letters:,}")

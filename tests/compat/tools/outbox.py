@@ -21,6 +21,8 @@ class Grant:
 class Term(nullcontext):
     """A fake leadership term that lasts until the relay is idle."""
 
+    is_stopped = False
+
     def __init__(self, token):
         super().__init__(Grant(token))
 

@@ -1,7 +1,9 @@
 """A relay with several slots: order, fairness, crashes, lost terms and shutdown."""
 
 import contextlib
+import logging
 import signal
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -16,7 +18,7 @@ from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, Leadership, connect
 from zkfence.testing import MemoryZooKeeper
 from zkfence_receivers import OutcomeUnknown, StaleToken, StoreBusy, StoreFailed
-from zkfence_receivers._outbox import _relay, _table
+from zkfence_receivers._outbox import _crashes, _relay, _table
 
 from ..postgres.tools.bench import Grant
 from .test_outbox import FakeServer, FakeTerm, env
@@ -226,6 +228,41 @@ def test_outage_with_calls_in_flight_repeats_and_starts_none(env, send, caplog):
 
 
 @on_sqlite
+def test_busy_leader_ends_its_term_in_a_long_outage_and_keeps_its_results(env, monkeypatch):
+    monkeypatch.setattr(_relay, "_OUTAGE_TIMEOUT", 0.1)
+    env.add(b"1", b"2")
+    server = FakeServer(idempotent=False)
+
+    def send(entry):
+        if entry.body == b"1":
+            env.database.start_outage()
+        return server(entry)
+
+    def leadership():
+        yield Term(1)  # which never ends by itself
+        env.database.end_outage()
+        yield FakeTerm(2)
+
+    env.outbox.relay(leadership(), send, concurrency=2)
+    assert (server.done, env.database.count("sent IS NOT NULL AND tries = 1")) == ([b"1", b"2"], 2)
+
+
+@on_sqlite
+@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize("error", [AttributeError, sqlite3.OperationalError])
+def test_error_in_a_log_handler_stops_the_relay(env, send, monkeypatch, concurrency, error):
+    def fail_for_entries(record):
+        if record.getMessage().startswith("outbox entry"):
+            raise error
+
+    monkeypatch.setattr(logging.getLogger("zkfence"), "filters", [fail_for_entries])
+    env.add(b"fails")
+    with pytest.raises(error):
+        env.outbox.relay([Term(1)], send, concurrency=concurrency)
+    assert [entry.tries for entry in env.outbox.failed()] == [1]
+
+
+@on_sqlite
 def test_lost_commit_responses_and_failed_scans_repeat_no_call_and_no_try(env, monkeypatch):
     commit, query, counts, calls = _table.Table.commit, _table.Table.scan, Counter(), defaultdict(list)
 
@@ -258,7 +295,7 @@ def test_lost_commit_responses_and_failed_scans_repeat_no_call_and_no_try(env, m
 
 @on_sqlite
 def test_hung_call_outlives_its_term_and_delays_no_other_resource(env, send, monkeypatch):
-    monkeypatch.setattr(_relay, "_HUNG_AFTER", 0.0)
+    monkeypatch.setattr(_relay, "_DRAIN_TIMEOUT", 0.0)
     env.add(b"hangs", b"next")
     with relaying(env, send, first := Term(1), Term(2)):
         eventually(lambda: send.calls, "the call starts")
@@ -274,7 +311,7 @@ def test_hung_call_outlives_its_term_and_delays_no_other_resource(env, send, mon
 @on_sqlite
 @pytest.mark.parametrize("fails", [False, True])
 def test_late_result_does_not_change_what_another_relay_has_recorded(env, send, monkeypatch, fails):
-    monkeypatch.setattr(_relay, "_HUNG_AFTER", 0.0)
+    monkeypatch.setattr(_relay, "_DRAIN_TIMEOUT", 0.0)
     env.add(b"hangs", b"next")
 
     def late(entry):
@@ -328,7 +365,7 @@ def test_calls_that_have_not_started_when_the_term_ends_are_withdrawn(env, send)
 
 @on_sqlite
 def test_stopped_leadership_keeps_its_lock_until_the_calls_are_recorded(env, monkeypatch):
-    monkeypatch.setattr(_relay, "_HUNG_AFTER", 0.0)
+    monkeypatch.setattr(_relay, "_DRAIN_TIMEOUT", 0.0)
     env.add(b"slow", b"next")
     env.add(b"fast", resource="other")
     together, is_held = threading.Barrier(2), []
@@ -350,7 +387,7 @@ def test_stopped_leadership_keeps_its_lock_until_the_calls_are_recorded(env, mon
 @on_sqlite
 @pytest.mark.parametrize("error", [TypeError, SystemExit])
 def test_call_that_stops_the_relay_lets_its_neighbour_finish(env, monkeypatch, error):
-    monkeypatch.setattr(_relay, "_HUNG_AFTER", TIMEOUT)
+    monkeypatch.setattr(_relay, "_DRAIN_TIMEOUT", TIMEOUT)
     env.add(b"stops", resource="a")
     env.add(b"slow", b"next", resource="b")
     together = threading.Barrier(2)
@@ -371,7 +408,7 @@ def test_call_that_stops_the_relay_lets_its_neighbour_finish(env, monkeypatch, e
 
 @on_sqlite
 def test_interrupted_entries_are_retried_one_at_a_time_and_keep_their_tries(env, monkeypatch):
-    monkeypatch.setattr(_relay, "_HUNG_AFTER", TIMEOUT)
+    monkeypatch.setattr(_crashes, "_PATIENCE", TIMEOUT)
     for resource in "abc":
         env.add(b"mail", resource=resource)
     env.sql("UPDATE {outbox} SET tries = 14, due = '2001-01-01', error = '[in flight] 503'")
@@ -382,7 +419,7 @@ def test_interrupted_entries_are_retried_one_at_a_time_and_keep_their_tries(env,
 
 def test_interruption_of_two_overlapping_retries_costs_neither_a_try(env, send, monkeypatch):
     """Either may have crashed the relay. The slow one is postponed, so that the other one next runs alone."""
-    monkeypatch.setattr(_relay, "_HUNG_AFTER", 0.05)
+    monkeypatch.setattr(_crashes, "_PATIENCE", 0.05)
     for resource in "ab":
         env.add(b"hangs", resource=resource)
     env.sql("UPDATE {outbox} SET tries = 14, error = '[in flight] 503'")

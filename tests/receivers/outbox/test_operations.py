@@ -92,6 +92,22 @@ def test_skipped_entries_stay_in_the_table_and_unblock_their_resources(env):
     assert [entry.resource for entry in env.outbox.failed()] == ["c"]
 
 
+def test_permanent_failure_is_logged_counted_and_never_retried(env, caplog):
+    env.add(b"invalid", b"next")
+    env.relay(lambda entry: ValueError("no such addréss 100%") if entry.body == b"invalid" else "accepted")
+
+    [(key, error), (_, no_error)] = env.sql("SELECT o.key, error FROM {outbox} AS o ORDER BY id")
+    assert (error, no_error) == (r"[permanent failure] ValueError('no such addr\xe9ss 100%')", None)
+    assert [(each.levelname, str(key) in each.message) for each in caplog.records] == [("ERROR", True)]
+    assert (astuple(env.outbox.status()), env.outbox.count_permanent_failures()) == ((0, 0, 0, 0, []), 1)
+    assert json.loads(zkfence("outbox", "show", env.database.address, "--json").stdout)["permanent_failures"] == 1
+    assert zkfence("outbox", "show", env.database.address).stdout.endswith("are not retried: 1\n")
+    before = rows(env)
+    assert (env.outbox.retry(key), env.outbox.retry()) == (0, 0)
+    assert "add a new entry" in zkfence("outbox", "retry", env.database.address, str(key)).stderr
+    assert rows(env) == before
+
+
 def test_refused_skip_changes_nothing(env):
     dead, due, running, skipped = dead_letters(env, "a", "b", "c", "d")
     change(env, due, f"due = {PAST}")
@@ -133,11 +149,11 @@ def test_skip_with_a_grant_stops_a_replaced_relay_that_has_loaded_the_entry(env,
     change(env, key, f"due = {PAST}")
     start, server = _relay.Relay._start, FakeServer()
 
-    def paused(relay, loaded):
-        if loaded:
+    def paused(relay, starts, *rest):
+        if starts.entries:
             monkeypatch.undo()
             env.outbox.skip(key, grant=Grant(3))
-        return start(relay, loaded)
+        return start(relay, starts, *rest)
 
     monkeypatch.setattr(_relay.Relay, "_start", paused)
     with pytest.raises(StaleToken):

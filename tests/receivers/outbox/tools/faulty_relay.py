@@ -12,16 +12,18 @@ from databases import DATABASES
 import zkfence
 from zkfence.testing import MemoryZooKeeper
 from zkfence_receivers import Outbox, Stamp
-from zkfence_receivers._outbox import _relay
+from zkfence_receivers._outbox import _crashes, _relay
 from zkfence_receivers.words import Stamps
 
 KIND, ADDRESS, MODE, TOKEN = sys.argv[1:]
 OUTBOX = Outbox(DATABASES[KIND](ADDRESS).open())
-_relay._HUNG_AFTER = 3.0 if MODE == "supervised" else 0.0
+_relay._DRAIN_TIMEOUT = _crashes._PATIENCE = 3.0 if MODE == "supervised" else 0.0
 
 
 class Term(contextlib.AbstractContextManager):
     """An endless term, which is also its grant. A killed relay then leaves no lock to wait for."""
+
+    is_stopped = False
 
     def __exit__(self, *error): ...
 

@@ -1,0 +1,109 @@
+"""The rule for entries whose attempt has no recorded result, because a relay crashed or lost its lock.
+
+An entry that crashes the process must become a dead letter. But with several slots, a crash interrupts every call, and
+the healthy entries must not use up their tries. So the first crash counts for none of them, and makes them *suspects*.
+Suspects are retried one at a time, and a crash counts as a failed attempt only if a single suspect was running.
+
+A suspect that hangs must not hold up the others, so the next one *overtakes* it after `_PATIENCE`. A crash then counts
+for neither. Each entry that was overtaken during a crash goes last from then on, and overtakes no other suspect. Every
+such crash thus leaves fewer suspects that can overtake, until one runs alone, however slowly it kills the process.
+
+The ``error`` column stores this state in two sentences, which relays of different releases must spell alike.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from . import _table as sql
+from ._outcomes import Outcome, failed, retry_delay
+from ._slots import Call
+from ._table import Loaded, OutboxEntry, Update
+
+INTERRUPTED: Final = "the relay crashed or lost its lock during this attempt"
+OVERTAKEN: Final = "another interrupted entry was retried during this attempt"
+
+_PATIENCE: Final = 5.0  # seconds for which a suspect runs before the next one may overtake it
+_POSTPONEMENT: Final = 60  # seconds for which an overtaken suspect lets the others run without it
+
+
+@dataclass(slots=True)
+class Starts:
+    """Entries to send, and the updates that must be committed before their calls start, by key."""
+
+    entries: list[OutboxEntry] = field(default_factory=list)
+    marks: dict[str, Update] = field(default_factory=dict)
+
+    def add(self, entry: OutboxEntry, error: str | None) -> None:
+        """Add an entry. ``error`` is what the next relay finds if this one crashes."""
+        self.entries.append(entry)
+        self.marks[entry.key] = sql.SET_IN_FLIGHT, sql.IN_FLIGHT + (error or "")
+
+
+class Suspects:
+    """Judges interrupted attempts, and holds back the suspects until their turn."""
+
+    def __init__(self, slots: int, tries: int) -> None:
+        self._slots = slots
+        self._tries = tries
+        # The key of each resource's waiting suspect. Bodies are loaded later, because a user may delete the entry.
+        self._first: dict[str, str] = {}
+        self._last: dict[str, str] = {}  # those that were overtaken
+
+    @property
+    def waiting(self) -> dict[str, str]:
+        """The key of each resource's waiting suspect."""
+        return self._first | self._last
+
+    def clear(self) -> None:
+        self._first.clear()
+        self._last.clear()
+
+    def verdict(self, loaded: Loaded) -> Outcome | None:
+        """Return the outcome of the entry's interrupted attempt, if one must be recorded before its next attempt."""
+        entry = loaded.entry
+        if not loaded.was_interrupted:
+            return None
+        if entry.error == OVERTAKEN:
+            return Outcome((sql.SET_POSTPONED, OVERTAKEN, str(_POSTPONEMENT)))
+        if entry.error != INTERRUPTED and self._slots > 1:
+            return None
+        # A first attempt was probably interrupted by an ordinary failover, perhaps before send() was called at all.
+        delay = retry_delay(entry, self._tries) if entry.tries else 0
+        return failed(entry, INTERRUPTED, delay)
+
+    def hold_back(self, loaded: Loaded) -> bool:
+        """Make the entry wait for its turn if it is a suspect, and return whether it is."""
+        entry = loaded.entry
+        if entry.error == OVERTAKEN:
+            self._last[entry.resource] = entry.key
+        elif entry.error == INTERRUPTED or loaded.was_interrupted:
+            self._first[entry.resource] = entry.key
+        else:
+            return False
+        return True
+
+    def take(self, running: Iterable[Call], now: float) -> str | None:
+        """Remove and return the key of the suspect whose turn it is, if any."""
+        if not (self._first or self._last):
+            return None
+        others = _suspects_among(running)
+        if self._first and all(now - call.start >= _PATIENCE for call in others):
+            return self._first.pop(next(iter(self._first)))
+        if self._last and not others:
+            return self._last.pop(next(iter(self._last)))
+        return None
+
+
+def start_suspect(entry: OutboxEntry, running: Iterable[Call], starts: Starts) -> None:
+    """Add a suspect to ``starts``, marked so that a crash counts only if no other suspect is running."""
+    others = _suspects_among(running)
+    for call in others:
+        starts.marks[call.entry.key] = sql.SET_ERROR, sql.IN_FLIGHT + OVERTAKEN
+    if entry.error != OVERTAKEN:
+        entry = replace(entry, error=INTERRUPTED)
+    starts.add(entry, None if others else INTERRUPTED)
+
+
+def _suspects_among(calls: Iterable[Call]) -> list[Call]:
+    return [call for call in calls if call.entry.error in (INTERRUPTED, OVERTAKEN)]

@@ -1,0 +1,111 @@
+"""Chooses the entries that the relay sends next: the oldest first, and one at a time for each resource."""
+
+import bisect
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from itertools import chain, islice
+from typing import Final
+
+from ._table import BATCH_SIZE, Loaded, OutboxEntry
+
+_MAX_KEPT: Final = 1000  # keys that a scan keeps for each busy resource, which bounds the memory
+_NEW_TO_RETRY_TIME: Final = 4  # time budget of new entries relative to retries
+
+
+class Schedule:
+    """The keys that the last scan has found, and the bodies of the next few entries.
+
+    A resource is *busy* while its first entry is being sent, or is held back after a crash. A scan leaves out busy
+    resources, so that one backlog cannot hide the others. The keys of their later entries are therefore kept.
+    """
+
+    def __init__(self, slots: int, load: Callable[[Collection[str]], Iterable[Loaded]]) -> None:
+        self._load = load
+        self._prefetch_count = max(2 * slots, BATCH_SIZE)
+        self._prefetch_depth = self._prefetch_count // slots  # entries of one resource
+        self._retries: dict[str, str] = {}  # the key of each resource's due retry, in the order of their due times
+        self._queues: dict[str, deque[tuple[int, str]]] = {}  # the ids and keys of each other resource's entries
+        self._order: list[tuple[int, str]] = []  # the first id and the resource of each queue, sorted
+        self._loaded: dict[str, Loaded] = {}  # by key
+        # Seconds of calls for which new entries precede retries, because failing calls can be slow.
+        self._credit = 0.0
+
+    def refresh(self, due: Mapping[str, str], new: Iterable[tuple[int, str, str]], busy: Container[str]) -> bool:
+        """Replace the entries of idle resources with those of a scan, and return whether there are any.
+
+        ``due`` has the resource of each key. ``new`` has ids, keys and resources, ordered by id.
+        """
+        self._retries = {}
+        for key, resource in due.items():
+            if resource not in busy:
+                self._retries.setdefault(resource, key)
+        found = defaultdict[str, deque[tuple[int, str]]](deque)
+        for number, key, resource in new:
+            # An operator's retry() between the scan's two queries makes an entry appear in both.
+            if resource not in busy and resource not in self._retries:
+                found[resource].append((number, key))
+        kept = {name: deque(islice(queue, _MAX_KEPT)) for name, queue in self._queues.items() if name in busy}
+        self._queues = {**kept, **found}
+        self._order = sorted((queue[0][0], name) for name, queue in self._queues.items())
+        self._loaded = {key: each for key, each in self._loaded.items() if each.entry.resource in kept}
+        if not self._queues:
+            self._credit = 0.0
+        return bool(self._retries or found)
+
+    def clear(self) -> None:
+        self._retries = {}
+        self._queues = {}
+        self._order = []
+        self._loaded = {}
+
+    def take(self, count: int, busy: Container[str]) -> list[Loaded]:
+        """Remove and return the first entries of up to ``count`` idle resources."""
+        retries = iter(self._retries)
+        new = (resource for _, resource in self._order)
+        candidates = chain(new, retries) if self._credit > 0 else chain(retries, new)
+        resources = list(islice((each for each in candidates if each not in busy), count))
+        keys = [self._pop(resource) for resource in resources]
+        if any(key not in self._loaded for key in keys):
+            self._load_with_successors(keys)
+        # An entry is missing if a user has deleted it since the scan.
+        return [self._loaded.pop(key) for key in keys if key in self._loaded]
+
+    def block(self, resource: str) -> None:
+        """Forget a resource whose first entry is still unsent. A later scan finds it again when it may continue."""
+        if queue := self._queues.pop(resource, None):
+            self._remove_from_order(queue[0][0], resource)
+
+    def charge(self, entry: OutboxEntry, seconds: float) -> None:
+        """Account for the duration of a call, so that neither retries nor new entries starve."""
+        if entry.tries:
+            self._credit += _NEW_TO_RETRY_TIME * seconds
+        else:
+            self._credit = max(0.0, self._credit - seconds)
+
+    def _pop(self, resource: str) -> str:
+        if resource in self._retries:
+            return self._retries.pop(resource)
+        queue = self._queues[resource]
+        number, key = queue.popleft()
+        self._remove_from_order(number, resource)
+        if queue:
+            bisect.insort(self._order, (queue[0][0], resource))
+        else:
+            del self._queues[resource]
+        return key
+
+    def _remove_from_order(self, number: int, resource: str) -> None:
+        del self._order[bisect.bisect_left(self._order, (number, resource))]
+
+    def _load_with_successors(self, keys: list[str]) -> None:
+        wanted = {*keys, *self._next_new_keys(), *islice(self._retries.values(), self._prefetch_count)}
+        self._loaded = {key: each for key, each in self._loaded.items() if key in wanted}
+        for each in self._load(wanted - self._loaded.keys()):
+            self._loaded[each.entry.key] = each
+
+    def _next_new_keys(self) -> Iterator[str]:
+        """Yield the keys that will probably be taken next. A resource gets only one slot's share of them."""
+        queues = (self._queues[resource] for _, resource in self._order[: self._prefetch_count])
+        entries = sorted(chain.from_iterable(islice(queue, self._prefetch_depth) for queue in queues))
+        for _, key in entries[: self._prefetch_count]:
+            yield key
