@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import shutil
+import struct
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -88,7 +89,7 @@ def test_interrupted_recovery_admits_nothing_and_can_be_repeated(copy, monkeypat
         assert copy.recover().status != 0
     with FileReceiver(copy.root) as store, pytest.raises(Unfenced):
         store.apply_stamped("report", b"replayed", copy.superseded)
-    assert "receiver recover" in run("adopt", str(copy.root), "report", "--lock", "id/job", "--yes").stderr
+    assert "receiver recover" in run("adopt", str(copy.root), "report", "--lock", f"{'0' * 32}/job", "--yes").stderr
 
     assert "files adopted: 4" in copy.recover().stdout
 
@@ -104,6 +105,31 @@ def test_recovery_interrupted_after_adoption_keeps_permissions(copy, monkeypatch
 
     assert "files adopted: 3" in copy.recover().stdout
     assert {path.stat().st_mode & 0o777 for path in copy.root.iterdir() if path.is_file()} == {0o644}
+
+
+def acl_for_one_user(user):
+    """Return an ACL that lets this user, but not the file's group, read."""
+    entries = (1, 6, -1), (2, 4, user), (4, 0, -1), (16, 4, -1), (32, 0, -1)  # owner, user, group, mask, others
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+
+
+def access_of(path):
+    acls = [os.getxattr(path, name) for name in os.listxattr(path) if name.startswith("system.")]
+    return path.stat().st_mode, path.stat().st_gid, acls
+
+
+def test_recovery_admits_the_same_readers(copy):
+    with_acl, plain = copy.root / "report", copy.root / "shard"
+    os.setxattr(with_acl, "system.posix_acl_access", acl_for_one_user(2001))
+    plain.chmod(0o640)
+    os.setxattr(copy.root, "system.posix_acl_default", acl_for_one_user(2002))
+    os.setxattr(copy.root / ".zkfence", "system.posix_acl_default", acl_for_one_user(2002))
+    if os.geteuid() == 0:
+        for path in with_acl, plain:
+            os.chown(path, -1, 2003)
+    before = access_of(with_acl), access_of(plain)
+    assert copy.recover().status == 0
+    assert (access_of(with_acl), access_of(plain)) == before
 
 
 def test_recovery_changes_nothing_on_file_system_without_extended_attributes(copy, monkeypatch):
