@@ -72,8 +72,8 @@ def test_receiver_commands(tmp_path: Path) -> None:
     for command in (
         ("show", tmp_path, NAME),
         ("reset-mark", tmp_path, NAME, "--expect", 9, "--to", 8, "--reason", NAME, "--dry-run"),
-        ("adopt", tmp_path, NAME, "--lock", "id/lock"),
-        ("adopt", tmp_path, "unfenced", "--lock", f"id/{NAME}", "--dry-run"),
+        ("adopt", tmp_path, NAME, "--lock", f"{'0' * 32}/lock"),
+        ("adopt", tmp_path, "unfenced", "--lock", f"{'0' * 32}/{NAME}", "--dry-run"),
     ):
         assert "FORGED" in printed("receiver", *command)
     assert json.loads(printed("receiver", "show", tmp_path, NAME, "--json"))["mark"]["holder"] == NAME

@@ -19,7 +19,7 @@ from zkfence_receivers.testing._wait import wait_until
 from .tools.receiver_command import run
 
 SECRET = "s3cret-pass"
-LOCK = "ns/reports/7"
+LOCK = "0f3c9a1e0f3c9a1e0f3c9a1e0f3c9a1e/reports/7"
 
 
 @pytest.fixture(scope="module")
@@ -58,7 +58,7 @@ def test_printed_library_works_without_python_client(client: redis.Redis) -> Non
     printed = run("redis", "deploy", "--print")
     client.execute_command("FUNCTION", "LOAD", printed.stdout)
     keys = ["p:{r}:mark", "p:{r}:data"]
-    assert client.fcall("zkfence_1_claim", 2, *keys, "write", "7 12 6 ns/reports/7 guid-a", "") == b"admitted"
+    assert client.fcall("zkfence_1_claim", 2, *keys, "write", f"7 {len(LOCK)} 6 {LOCK} guid-a", "") == b"admitted"
     with pytest.raises(StaleToken):
         RedisReceiver(client, prefix="p").claim("r", Stamp(Token(6), LOCK, "guid-a", op=1))
     assert run("redis", "deploy").status == 2

@@ -31,7 +31,7 @@ from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, L
 
 from .tools.receiver_command import run
 
-LOCK = "ns/reports/7"
+LOCK = "0f3c9a1e0f3c9a1e0f3c9a1e0f3c9a1e/reports/7"
 OLD, FORGED = Token.of(2, 9), Token(2**63 - 1)
 
 
