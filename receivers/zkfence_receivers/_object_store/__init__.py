@@ -16,8 +16,9 @@ accepted change produces a new ETag.
 - ``_objects`` is the storage interface that ``_boto3`` and ``_obstore`` implement. ``_errors`` translates their errors,
   and ``_backoff`` schedules retries.
 - ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
-- ``_publish`` keeps a copy of the current value for other readers, and ``_record`` stores its key and options.
 - ``_listing`` lists the resources, and records the names that do not fit into a key.
+- ``_publish`` starts and stops publishing, ``_copy`` keeps a copy of the current value for other readers, ``_record``
+  stores its address, headers and encryption, and ``_access`` refuses ACLs and tags.
 - ``_s3_multipart`` uploads in parts, ``_reader`` reads byte ranges, and ``_threads`` runs requests concurrently.
 - ``_probe`` tests conditional writes, and ``_lifecycle`` checks S3 lifecycle rules.
 - ``_services`` recognizes SeaweedFS, Ceph, MinIO and R2, and describes how they differ from Amazon S3.

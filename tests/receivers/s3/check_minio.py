@@ -10,7 +10,7 @@ import trustme
 
 from tests.tools.nginx import LocalNginx
 from tests.tools.pages import blocks, page_path
-from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore
+from zkfence_receivers import ReceiverError, S3Receiver, StoreFailed, UnsafeStore
 
 from .test_minio import TestCluster, TestOneDrive  # noqa: F401  # they run with the fixtures below
 from .test_publish import TestCopies, check_that_aborts_are_ordered, other, site  # noqa: F401
@@ -55,21 +55,32 @@ def test_abort_and_completion_of_an_upload_are_ordered(site):  # noqa: F811
 
 
 def test_policy_of_the_manual_opens_only_the_copies(server, single):
-    def status(path):
+    def status(path, query=""):
         with closing(http.client.HTTPConnection(server.host, server.port)) as connection:
-            connection.request("GET", f"/{single.name}/{quote(path)}")
+            connection.request("GET", f"/{single.name}/{quote(path)}{query}")
             return connection.getresponse().status
 
     single.use_new_bucket()
+    single.set_versioning()
     single.client.put_object(Bucket=single.name, Key="private.csv", Body=b"private")
     [policy] = (block.code for block in blocks(page_path("publishing.md")) if block.language == "json")
     single.client.put_bucket_policy(Bucket=single.name, Policy=policy.replace("my-bucket", single.name))
     single.prefix = "reports"
     handle = single.receiver(publish=True).claim("2027/sales report.csv", stamp(1))
     handle.write(b"report")
+    single.receiver(prefix="reports/nested").claim("pay.csv", stamp(1)).write(b"private")
     statuses = {key: status(f"reports/{key}") for key in single.listed()}
     assert (statuses.pop("2027/sales report.csv"), set(statuses.values())) == (200, {403})
     assert (status("private.csv"), status(""), handle.read()) == (403, 403, b"report")
+    version = single.client.head_object(Bucket=single.name, Key="reports/2027/sales report.csv")["VersionId"]
+    single.receiver().unpublish("2027/sales report.csv")
+    assert status("reports/2027/sales report.csv", f"?versionId={version}") == 403
+
+
+def test_count_of_tags_stops_an_account_that_cannot_read_them(site):  # noqa: F811
+    site.upload("r", b"original", Tagging="team=sales")
+    with site.denying("GetObjectTagging"), pytest.raises(ReceiverError, match="/r has tags"):
+        site.store.adopt("r", stamp(1))
 
 
 def nginx_before(server, rule):
