@@ -66,7 +66,7 @@ def test_acl_or_tags_stop_changes_until_the_copy_has_lost_them(site, name):
     handle = site.store.claim(name, stamp(3))
     before = site.contents()
     for change in lambda: handle.write(b"new"), handle.delete, lambda: site.store.publish(name):
-        with pytest.raises(ReceiverError, match=r"from zkfence 0\.11\.0.*remove them from the copy, or unpublish it"):
+        with pytest.raises(ReceiverError, match=r"from zkfence 0\.11\.0.*ACL and tags, or unpublish it"):
             change()
     assert (handle.read(), site.contents(), site.access(name)) == (b"old", before, access)
     site.remove_access(name)

@@ -8,7 +8,7 @@ from ._objects import Objects, Options, is_for_bucket_owner
 
 _NAMES: Final = {"ACL": "an ACL", "Tagging": "tags"}
 _RULE: Final = "a published copy has no ACL and no tags, because only the bucket's policy decides who reads it"
-_REMEDY: Final = "Grant access by key in that policy (`zkfence docs publishing`)"
+_REMEDY: Final = "Admit readers by address in that policy (`zkfence docs publishing`)"
 _log: Final = logging.getLogger("zkfence")
 
 
@@ -40,7 +40,7 @@ def check_objects(objects: Objects, keys: Iterable[str]) -> None:
         if present := _listed(name for name in has if has[name]):
             found.append(f"{objects.url(key)} has {present}")
     if found:
-        raise AccessConflict(", and ".join(found), "then remove them")
+        raise AccessConflict(", and ".join(found), "then remove any ACL and tags")
 
 
 def check_recorded_access(objects: Objects, key: str, recorded: Options) -> None:
@@ -48,7 +48,7 @@ def check_recorded_access(objects: Objects, key: str, recorded: Options) -> None
     has = {name: _has(objects, key, name) for name in access_options(recorded)}
     if present := _listed(name for name in has if has[name]):
         found = f"{objects.url(key)} has {present} from zkfence 0.11.0"
-        raise AccessConflict(found, "then remove them from the copy, or unpublish it")
+        raise AccessConflict(found, "then remove the copy's ACL and tags, or unpublish it")
     if unknown := _listed(name for name in has if has[name] is None):
         found = f"zkfence 0.11.0 gave {objects.url(key)} {unknown}, which this account cannot read"
         remedy = "then unpublish it, or remove them and call publish() with GetObjectAcl and GetObjectTagging"

@@ -61,7 +61,7 @@ def test_other_receiver_with_the_option_uploads_nothing_for_a_published_report(s
 )
 def test_adoption_is_refused_until_the_original_has_lost_its_access(site, options):
     site.upload("r", b"original", **options)
-    with pytest.raises(ReceiverError, match=r"/r has (an ACL|tags).*policy.*remove them"):
+    with pytest.raises(ReceiverError, match=r"/r has (an ACL|tags).*policy.*remove any"):
         site.store.adopt("r", stamp(1))
     assert site.listed() == ["r"]
     site.remove_access("r")

@@ -55,6 +55,15 @@ def test_writers_that_name_no_key_get_that_of_the_adopted_report(site, uploaded_
     assert uploaded_keys == ["hr"] * 5
 
 
+def test_value_that_is_adopted_again_after_its_pointer_was_deleted_gets_the_reports_key(site):
+    site.worker(kms("hr")).claim("r", stamp(1)).write(b"data")
+    for name in ".zkfence/r/pointer.json", *site.bodies():
+        site.delete(name)
+    site.put("r", b"data")
+    site.store.adopt("r", stamp(2))
+    assert keys_of(site) == ("hr", "hr")
+
+
 def test_named_key_is_used_and_only_a_publishing_receiver_rotates_it(site):
     site.worker(kms("old")).claim("r", stamp(1)).write(b"1")
     site.worker(kms("hr"), publish=False).claim("r", stamp(2)).write(b"2")
