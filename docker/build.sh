@@ -5,6 +5,7 @@
 #     build.sh [zookeeper] [zookeeper-3.8] [redis] [postgres] [worker] [prometheus]
 #
 # By default, builds the playground's images. The worker's packages come from .venv, which `make setup` creates.
+# ZooKeeper's jars come from Debian unstable instead of Apache's archive, so this script needs a Debian host.
 set -eu
 
 docker version >/dev/null # fail early if no engine is running
@@ -40,6 +41,17 @@ make_python_image() {
     fi
 }
 
+make_zookeeper_context() {
+    rm -rf build/zookeeper-image
+    cp -Rp docker/zookeeper build/zookeeper-image
+    mkdir build/zookeeper-image/jars
+    variables=$(scripts/current-servers.sh zookeeper)
+    eval "$variables"
+    echo "$ZKFENCE_ZOOKEEPER_CLASSPATH" | tr : '\n' | while read -r jar; do
+        cp "$jar" build/zookeeper-image/jars
+    done
+}
+
 [ $# -gt 0 ] || set -- zookeeper redis postgres worker prometheus
 for wanted; do
     suite=trixie
@@ -48,7 +60,11 @@ for wanted; do
     docker/base/make.sh "$suite" >&2
     lock "$wanted"
     case $wanted in
-        zookeeper-3.8) build zookeeper:3.8 docker/zookeeper --build-arg SUITE=bookworm ;;
+        zookeeper)
+            make_zookeeper_context
+            build zookeeper build/zookeeper-image --build-arg SERVER=jars
+            ;;
+        zookeeper-3.8) build zookeeper:3.8 docker/zookeeper --build-arg SUITE=bookworm --build-arg SERVER=debian ;;
         worker)
             rm -rf build/wheels
             .venv/bin/python -m pip --disable-pip-version-check download --quiet --no-index --find-links .venv/wheelhouse \

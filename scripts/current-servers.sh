@@ -3,7 +3,7 @@
 #
 #     eval "$(scripts/current-servers.sh)"
 #
-# With the argument `ceph`, it does that for `make test-ceph` instead.
+# With the argument `ceph`, it does that for `make test-ceph` instead. With `zookeeper`, it does that only for ZooKeeper.
 # System packages are not changed, and root is not needed. A second run needs no network.
 set -eu
 
@@ -126,11 +126,6 @@ if [ "${1:-}" = ceph ]; then
     exit
 fi
 
-install "redis-$redis" from_conda_forge "redis-server==$redis"
-install "valkey-$valkey" from_conda_forge "valkey-server==$valkey"
-install "postgres-$postgres" from_conda_forge "postgresql==$postgres"
-install "mysql-$mysql-with-clients" from_conda_forge "mysql-server==$mysql" "mysql-client==$mysql"
-install "minio-$minio" from_conda_forge "minio-server==$minio"
 install "zookeeper-$zookeeper-$zookeeper_suite" zookeeper_from_debian
 
 # Put zookeeper.jar last, because its manifest refers to system jars that may belong to another ZooKeeper version.
@@ -142,6 +137,16 @@ for name in zookeeper-jute slf4j-api slf4j-simple commons-cli commons-io metrics
     netty-transport-native-epoll netty-transport-native-unix-common zookeeper; do
     classpath=${classpath:+$classpath:}$jars/$name.jar
 done
+if [ "${1:-}" = zookeeper ]; then
+    echo "export ZKFENCE_ZOOKEEPER_CLASSPATH='$classpath'"
+    exit
+fi
+
+install "redis-$redis" from_conda_forge "redis-server==$redis"
+install "valkey-$valkey" from_conda_forge "valkey-server==$valkey"
+install "postgres-$postgres" from_conda_forge "postgresql==$postgres"
+install "mysql-$mysql-with-clients" from_conda_forge "mysql-server==$mysql" "mysql-client==$mysql"
+install "minio-$minio" from_conda_forge "minio-server==$minio"
 cat <<END
 export ZKFENCE_REDIS_SERVER='$servers/redis-$redis/bin/redis-server'
 export ZKFENCE_VALKEY_SERVER='$servers/valkey-$valkey/bin/valkey-server'

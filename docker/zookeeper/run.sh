@@ -22,5 +22,5 @@ END
     done
     [ -n "${ZOO_SERVERS:-}" ] || echo clientPort=2181
 } >/data/zoo.cfg
-exec java -Xmx128m -XX:+UseSerialGC -cp /usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar \
+exec java -Xmx128m -XX:+UseSerialGC -cp '/opt/zookeeper/conf:/opt/zookeeper/lib/*' \
     org.apache.zookeeper.server.quorum.QuorumPeerMain /data/zoo.cfg

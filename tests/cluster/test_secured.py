@@ -14,7 +14,7 @@ def test_quickstart_and_commands_work_across_failover(cluster, image, tmp_path, 
         tmp_path,
         lambda kind, name, command: cluster.run_on_host_network(images[kind], command, tmp_path),
         java="java",
-        classpath="/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar",
+        classpath="/opt/zookeeper/conf:/opt/zookeeper/lib/*",
         redis_server="redis-server",
     )
     run_failover_scenario(deployment, monkeypatch)

@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from tests.cli.test_check import check
 from tests.tools.waiting import eventually
 from zkfence import FencedLock
 
@@ -28,3 +29,6 @@ def test_lock_survives_rolling_upgrade(cluster: Cluster, image: Callable[[str], 
                 grant.check()
         assert tokens == sorted(set(tokens))
         assert acquire_once(other, "a") > grant.token
+    report = check("--zk", ",".join(server.address for server in ensemble.servers))
+    assert "server versions" not in report.findings, "the default image can lose writes"
+    assert report.findings["agreement"]["status"] == "ok", report.text
