@@ -9,7 +9,7 @@ set -euf
 downloads=$1 suite=$2 python=$3
 scripts=$(realpath "$(dirname "$0")/../../scripts")
 
-packages='zookeeper postgresql redis-server'
+packages='zookeeper wget postgresql redis-server'
 wheels='hatchling hatch-fancy-pypi-readme kazoo msgpack redis psycopg[binary] psycopg-pool stamina typer rich'
 
 # once NAME FUNCTION: run FUNCTION in the new directory NAME, unless another run has completed it.

@@ -5,12 +5,13 @@ import sys
 import time
 from pathlib import Path
 
-from . import zookeeper
+from . import upgrade, zookeeper
 from .certificates import issue_certificates
 from .commands import on_each
 from .job_queue import JobQueue
 from .machines import Machine, stop_hard
 from .network import start_network
+from .release import Release
 from .stores import Files, Postgres, Redis
 from .workers import Worker
 
@@ -32,7 +33,8 @@ def boot_with_late_address(machine, delay=_ADDRESS_DELAY):
 
 
 class Scenario:
-    def __init__(self, machines):
+    def __init__(self, machines, release):
+        self.release = release
         # The third machine has only ZooKeeper, because its replacement erases the disk.
         self.machines = one, two, _three = machines
         self.issuer = two
@@ -46,8 +48,9 @@ class Scenario:
     def follow_pages(self):
         first = self.machines[0]
         issue_certificates(self.issuer, self.machines)
+        zookeeper.check_damaged_download_is_rejected(first, self.release)
         zookeeper.set_up(self.machines)
-        report(f"ZooKeeper {zookeeper.version(first)} has a quorum")
+        self._check_versions()
         on_each(self.servers, lambda server: server.set_up())
         report("PostgreSQL and Redis are running")
         on_each(self.machines, lambda machine: [worker.install(first) for worker in self._workers_on(machine)])
@@ -67,6 +70,7 @@ class Scenario:
         issue_certificates(self.issuer, [machine])
         zookeeper.start_replacement(machine, survivors)
         self._wait_for_jobs(f"the replacement of {machine.name}")
+        self._check_versions()
 
     def reboot_in_turn(self):
         for machine in self.machines:
@@ -94,10 +98,12 @@ class Scenario:
             server.renew_certificate()
         self._wait_for_jobs("the renewal of the certificates")
 
-    def upgrade_zookeeper(self, classpath):
-        on_each(self.machines, lambda machine: zookeeper.replace_jars(machine, classpath))
-        self.stop_all_machines()
-        report(f"the servers now run ZooKeeper {', '.join(on_each(self.machines, zookeeper.version))}")
+    def upgrade_from_debians_package(self):
+        old = upgrade.return_to_debians_package(self.machines)
+        self._wait_for_jobs(f"a change to Debian's ZooKeeper {old}")
+        upgrade.follow_runbook(self.machines, self.workers[0])
+        self._wait_for_jobs("the upgrade")
+        self._check_versions()
 
     def audit(self):
         self.queue.drain()
@@ -109,6 +115,11 @@ class Scenario:
                 assert found == str(expected), f"{store.NAME}: {account} has {found} instead of {expected}"
             report(f"{store.NAME}: none of {self.queue.created[store.NAME]} jobs was lost, doubled or failed")
 
+    def _check_versions(self):
+        versions = on_each(self.machines, zookeeper.version)
+        assert versions == [self.release.version] * 3, f"the servers run {versions}, not {self.release.version}"
+        report(f"all servers run ZooKeeper {self.release.version}")
+
     def _workers_on(self, machine):
         return [worker for worker in self.workers if worker.machine is machine]
 
@@ -119,21 +130,22 @@ class Scenario:
 
 
 def main(base, disks, logs):
-    newest_zookeeper = os.environ["ZKFENCE_ZOOKEEPER_CLASSPATH"]
+    release = Release(os.environ["ZKFENCE_ZOOKEEPER_CLASSPATH"], disks / "archive")
     start_network()
+    release.serve()
     machines = on_each((1, 2, 3), lambda number: Machine(number, base, disks, logs))
     try:
         on_each(machines, Machine.boot)
         on_each(machines, Machine.connect)
         report(f"booted three machines with Debian {machines[0].run('cat /etc/debian_version')}")
-        scenario = Scenario(machines)
+        scenario = Scenario(machines, release)
         scenario.follow_pages()
         scenario.replace_dead_machine()
         scenario.reboot_in_turn()
         scenario.restart_workers_during_outage()
         scenario.stop_all_machines()
         scenario.renew_certificates()
-        scenario.upgrade_zookeeper(newest_zookeeper)
+        scenario.upgrade_from_debians_package()
         scenario.audit()
     finally:
         on_each(machines, Machine.save_journal)

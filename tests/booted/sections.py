@@ -5,11 +5,14 @@ import re
 from tests.drills.tools.procedures import Operator, code_blocks, inline_code, section_text
 
 from .network import NETWORK, address_of, name_of
+from .release import ARCHIVE, STAND_IN
 
 _PLACEHOLDERS = {
     **{f"ZK{number}_HOST": name_of(number) for number in (1, 2, 3)},
     **{f"ZK{number}_ADDRESS": address_of(number) for number in (1, 2, 3)},
     "WORKER_NETWORK/BITS": NETWORK,
+    ARCHIVE: STAND_IN,
+    "zk1:2181,zk2:2181,zk3:2181": ",".join(f"{name_of(number)}:2281" for number in (1, 2, 3)),
 }
 
 

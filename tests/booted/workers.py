@@ -51,6 +51,11 @@ class Worker:
         assert all(line.startswith("ok") for line in findings.splitlines()), output
         assert jobs.splitlines().count(self._check.span("done ")) == 2, output
 
+    def run(self, command):
+        """Run a command with the worker's user and settings."""
+        [settings] = re.findall(r"^\(set .*", self._check.block("sh"), re.MULTILINE)
+        return self.machine.run(self._check.span("su "), stdin=f"{settings}\n{command})")
+
     def start(self):
         """Fill in the queue and the slow work, which the page leaves to its reader, and start the unit."""
         machine, page = self.machine, self._service

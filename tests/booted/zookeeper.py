@@ -1,13 +1,12 @@
 """Following setup-zookeeper.md, and the runbook that replaces one of its machines."""
 
 import re
-import shutil
-from pathlib import Path
 
 from .certificates import replace_certificate
 from .commands import on_each, wait_until
 from .sections import Section
 
+_INSTALL = Section("setup-zookeeper.md", "Install ZooKeeper")
 _START = Section("setup-zookeeper.md", "Start the servers")
 _NAMESPACE = Section("setup-zookeeper.md", "Create the namespace")
 _REPLACE = Section("upgrade-zookeeper.md", "Replacing a dead machine")
@@ -15,8 +14,23 @@ _REPLACE = Section("upgrade-zookeeper.md", "Replacing a dead machine")
 _STATUS = "(exec 3<>/dev/tcp/127.0.0.1/2181 && echo srvr >&3 && timeout 30 cat <&3)"
 
 
+def install(machine):
+    assert machine.run(_INSTALL.block("sh")).endswith(_INSTALL.span("Installed"))
+    assert not machine.run("find /opt/zookeeper/ ! -user root"), "another user can replace the server's files"
+
+
+def check_damaged_download_is_rejected(machine, release):
+    intact = release.file.read_bytes()
+    release.file.write_bytes(intact + b"\0")  # tar would accept this
+    output = machine.run(f"set +e\n{_INSTALL.block('sh')}\nls /opt")
+    release.file.write_bytes(intact)
+    assert "did NOT match" in output, output
+    assert "zookeeper" not in machine.run("ls /opt"), output
+
+
 def _start(machines):
     settings, unit = _START.blocks("text")
+    on_each(machines, install)
     on_each(machines, lambda machine: machine.run(_START.block("sh").replace("NUMBER", str(machine.number))))
     for machine in machines:
         machine.write(_START.span("zoo.cfg"), settings)
@@ -62,7 +76,8 @@ def check_no_crash(machine):
 
 
 def version(machine):
-    return re.findall(r"zookeeper\.version=([\d.]+)", _log(machine))[-1]
+    """Return the version that the running server reports."""
+    return re.search(r"Zookeeper version: ([\d.]+)", machine.run(_STATUS))[1]
 
 
 def _log(machine):
@@ -73,14 +88,3 @@ def renew_certificates(machines):
     for machine in machines:
         replace_certificate(machine, _START, _START)
         wait_for_quorum(machines)
-
-
-def replace_jars(machine, classpath):
-    """Make the next boot start the ZooKeeper that has this class path outside the machine."""
-    jars = [jar for jar in map(Path, classpath.split(":")) if jar.exists()]
-    machine.run("mkdir /opt/jars")
-    for jar in jars:
-        shutil.copy(jar, machine.root / "opt/jars")
-    _settings, unit = _START.blocks("text")
-    [old] = re.findall(r"-cp (\S+)", unit)
-    machine.edit(_START.span(".service"), old, ":".join(f"/opt/jars/{jar.name}" for jar in jars))

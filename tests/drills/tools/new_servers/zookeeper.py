@@ -15,7 +15,7 @@ from zkfence_receivers.testing._server import free_ports
 from ..procedures import code_blocks, inline_code
 from .common import certificates, filled_in, run_in
 
-_NETTY = "/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar"  # as in the page's unit
+_NETTY = "/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar"  # for TLS; Debian's manifest omits them
 
 
 class ZooKeeper:
