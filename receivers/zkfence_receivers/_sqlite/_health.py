@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from .._health import RESOURCE, StoreReport
+from ._conversion import owner_must_convert
 
 _WAL_FIXES: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))  # first release of each branch without the WAL-reset bug
 _WAL_BUG_HINT: Final = (
@@ -16,10 +17,14 @@ _WAL_BUG_HINT: Final = (
 
 
 def is_new(file: Path) -> bool:
-    """Return whether the file is a database without zkfence's tables. The receiver reports an invalid file."""
+    """Return whether the file is a database in which a receiver would create its tables.
+
+    It is false for a file that is invalid or must first be converted, because the receiver reports those problems.
+    """
     try:
         with closing(sqlite3.connect(f"{file.resolve().as_uri()}?mode=rw", uri=True)) as database:
-            return database.execute("SELECT 1 FROM sqlite_master WHERE name GLOB 'zkfence_*'").fetchone() is None
+            has_tables = database.execute("SELECT 1 FROM sqlite_master WHERE name GLOB 'zkfence_*'").fetchall()
+            return not has_tables and not owner_must_convert(database)
     except sqlite3.Error:
         return False
 

@@ -40,6 +40,7 @@ def path(tmp_path: Path) -> Path:
 def direct(path: Path) -> Iterator[sqlite3.Connection]:
     """Yield a direct connection that bypasses the receiver."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("CREATE TABLE stock (item INTEGER PRIMARY KEY, amount INTEGER CHECK (amount >= 0))")
         connection.execute("INSERT INTO stock VALUES (1, 10)")
         yield connection
