@@ -6,6 +6,7 @@ import gzip
 import json
 import os
 import re
+import shutil
 import subprocess
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -180,6 +181,32 @@ def test_hard_linked_file_keeps_mode_and_modification_is_detected(backend, store
     source.write_bytes(b"changed")
     with pytest.raises(StoreFailed, match="part"):
         store.snapshot("sales")
+
+
+@on_files
+@pytest.mark.parametrize("source", ["sales", "eu/sales", "report"])
+def test_hard_link_to_a_published_file_prevents_commit(backend, store, dataset, source):
+    commit(backend, store.claim_dataset("eu/sales", Grant(5)), OLD)  # its files have two names
+    store.claim("report", Grant(5)).write(b"one")
+    published = max(store.snapshot(source).files)
+    with pytest.raises(StoreFailed, match=r"kept: it is a hard link.*copyfile"), dataset.stage() as stage:
+        Path(stage.path, "kept").hardlink_to(published)
+    assert (contents(store.snapshot("sales")), Path(published).read_bytes()) == (OLD, b"one")
+    with dataset.stage() as stage:
+        shutil.copyfile(published, Path(stage.path, "kept"))
+    assert contents(store.snapshot("sales")) == {"kept": b"one"}
+
+
+@on_files
+@pytest.mark.parametrize("keep_path", [False, True])
+def test_hard_links_to_the_programs_own_files_are_committed_in_every_version(store, dataset, tmp_path, keep_path):
+    (tmp_path / "source").write_bytes(b"outside")
+    for _ in range(3):
+        with dataset.stage(keep_path=keep_path) as stage:
+            Path(stage.path, "a").write_bytes(b"inside")
+            Path(stage.path, "b").hardlink_to(Path(stage.path, "a"))
+            Path(stage.path, "c").hardlink_to(tmp_path / "source")
+        assert contents(store.snapshot("sales")) == {"a": b"inside", "b": b"inside", "c": b"outside"}
 
 
 @pytest.mark.parametrize("backend", ["obstore", *slow("s3")], indirect=True)
