@@ -20,8 +20,8 @@ _NOT_MIGRATED: Final = (
 def busy(resource: str) -> StoreBusy:
     return StoreBusy(
         resource,
-        f"{resource!r}: another transaction locked the mark's row for longer than lock_timeout; nothing was changed. "
-        "Look for the blocking session in pg_stat_activity",
+        f"{resource!r}: another transaction locked the mark's row, or one of zkfence's tables, for longer than "
+        "lock_timeout; nothing was changed. Look for the blocking session in pg_stat_activity",
     )
 
 

@@ -32,6 +32,8 @@ _VERSION: Final = Statement(b"SELECT current_setting('server_version')")
 _PUBLIC_ROUTINES: Final = """
     SELECT convert_to(p.oid::regproc::text, 'UTF8') FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = pronamespace
     WHERE nspname = {name} AND proname IN ('bypass', 'fence') AND has_function_privilege('public', p.oid, 'EXECUTE')"""
+_NAMESAKE_ROLE: Final = """SELECT FROM pg_roles AS r JOIN pg_namespace AS n ON nspname = rolname
+    WHERE nspname = {name} AND has_schema_privilege(r.oid, n.oid, 'USAGE')"""
 _FUNCTIONS: Final = """
     SELECT convert_to(proname, 'UTF8'), convert_to(prosrc, 'UTF8')
     FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace WHERE nspname = {name}"""
@@ -69,6 +71,12 @@ def describe(protocol: PostgresProtocol, report: StoreReport) -> Steps[None]:
         report.warnings.append(
             f"PUBLIC may call {name}(), as after a restore without privileges. Grant EXECUTE to the roles that "
             f"need it, then run REVOKE EXECUTE ON FUNCTION {name} FROM PUBLIC"
+        )
+    if (yield from protocol.query("", protocol.tables.statement(_NAMESAKE_ROLE))):
+        report.warnings.append(
+            f"the role {protocol.tables.schema} is named like the schema, so by default it searches that schema first. "
+            "zkfence's tables, such as outbox, then hide its tables of the same name in other schemas. See "
+            '"A role named like the schema" in `zkfence docs postgres`'
         )
     if (yield from protocol.query("", protocol.tables.statement(_HAS_TABLES))) and (
         names := ", ".join((yield from _outdated_functions(protocol)))

@@ -29,6 +29,9 @@ class Psycopg2:
                 # state itself, and misses a COMMIT that was executed as SQL. It would then send no BEGIN, and the
                 # statements below would run in autocommit mode. rollback() resets psycopg2's state.
                 self._connection.rollback()
+            if step.prelude is not None:
+                [statement] = step.statements
+                return [self._execute(Statement(step.prelude + b"; " + statement.query, statement.parameters))]
             return [self._execute(statement) for statement in step.statements]
 
     def commit(self, step: Commit) -> list[Result]:
