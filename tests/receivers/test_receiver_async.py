@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.tools.thread_limit import thread_limit
 from zkfence_receivers import (
     MarkCorrupt,
     MemoryReceiver,
@@ -79,7 +80,7 @@ def test_cancelled_request_completes_before_next_request_starts(gated: GatedStor
 
 
 def test_request_cancelled_before_start_is_never_sent(gated: GatedStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zkfence_receivers._receiver_async._MAX_THREADS", 1)
+    monkeypatch.setattr("zkfence_receivers._request_threads._MAX_THREADS", 1)
 
     async def main() -> None:
         store = aio.in_threads(gated)
@@ -164,6 +165,23 @@ def test_rejected_claim_is_diagnosed_outside_event_loop(action: str) -> None:
             assert threading.get_ident() not in grant.threads
             await store.claim("other", grant)  # The request lock was released.
 
+    asyncio.run(main())
+
+
+def test_claim_is_rejected_without_diagnosis_at_a_thread_limit() -> None:
+    class Native(aio.Receiver):
+        async def mark(self, resource):
+            return blocking.mark(resource)
+
+        async def perform(self, request):
+            return blocking.perform(request)
+
+    async def main() -> None:
+        with thread_limit(), pytest.raises(StaleToken):
+            await Native().claim("r", DiagnosingGrant(7, regressed))
+
+    blocking = MemoryReceiver()
+    blocking.claim("r", Grant(9))
     asyncio.run(main())
 
 

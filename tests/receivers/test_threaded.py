@@ -8,8 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.tools.thread_limit import thread_limit
 from tests.tools.waiting import eventually
-from zkfence_receivers import MemoryReceiver, aio
+from zkfence import can_retry
+from zkfence_receivers import MemoryReceiver, Stamp, StoreFailed, aio
 
 
 class Gated(MemoryReceiver):
@@ -56,3 +58,46 @@ def test_forked_child_starts_its_own_threads():
             os._exit(1)
     assert os.waitpid(child, 0)[1] == 0
     asyncio.run(store.aclose())
+
+
+def test_write_that_fails_at_a_thread_limit_is_never_applied():
+    blocking = Gated()
+    store = aio.in_threads(blocking)
+
+    async def main():
+        with thread_limit(spare=1):
+            busy = asyncio.create_task(store.mark("r"))
+            await asyncio.sleep(0)
+            with pytest.raises(StoreFailed, match="no thread could start") as raised:
+                await store.apply_stamped("r", b"failed", Stamp(1, op=1))
+            assert can_retry(raised.value)
+            blocking.gate.set()
+            await busy
+        await store.apply_stamped("next", b"applied", Stamp(1, op=1))
+        await store.aclose()
+
+    asyncio.run(main())
+    eventually(lambda: not any(each.is_alive() for each in blocking.threads), "the thread has emptied its queue")
+    assert (blocking.size("r"), blocking.size("next")) == (None, 7)
+
+
+def test_write_that_another_thread_takes_at_a_thread_limit_succeeds(monkeypatch):
+    """The executor queues a request first, so a thread can finish it before the start of a new one fails."""
+    blocking = Gated()
+    store = aio.in_threads(blocking)
+
+    def fail_late(thread):
+        blocking.gate.set()
+        eventually(lambda: blocking.size("r") == 3, "the other thread has applied the write")
+        raise RuntimeError("can't start new thread")
+
+    async def main():
+        busy = asyncio.create_task(store.mark("r"))
+        await asyncio.sleep(0)
+        with monkeypatch.context() as patch:
+            patch.setattr(threading.Thread, "start", fail_late)
+            await store.apply_stamped("r", b"new", Stamp(1, op=1))
+        await busy
+        await store.aclose()
+
+    asyncio.run(main())
