@@ -80,16 +80,17 @@ def _measure(program: str, url: str, store: Receiver, marks: int) -> _Run:
     return _Run(seconds, cpu_seconds, kibibytes / 1024, slowest)
 
 
-def _run_store(name: str, scale: float) -> None:
+def _run_store(name: str, scale: float, *, names_only: bool) -> None:
     size, start = STORES[name]
     size = round(size * scale)
+    programs = {"resources()": _NAMES} if names_only else {"resources()": _NAMES, "receiver list": _COMMAND}
     with ExitStack() as stack:
         url, load = start(stack)
         store = stack.enter_context(open_receiver(url))
         store.claim("busy", Stamp(Token(next(_tokens)), "id/busy"))  # the first request also checks the store
         for numbers in (range(size // 10), range(size // 10, size)):
             load(numbers)
-            for label, program in (("resources()", _NAMES), ("receiver list", _COMMAND)):
+            for label, program in programs.items():
                 run = _measure(program, url, store, numbers.stop)
                 end = time.monotonic() + min(run.seconds, _MAX_BASELINE)
                 baseline = _slowest_job(store, lambda end=end: time.monotonic() > end)  # type: ignore[misc]
@@ -104,12 +105,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=STORES, default=list(STORES))
     parser.add_argument("--scale", type=_arguments.seconds, default=1.0, help="factor for the numbers of marks")
+    parser.add_argument("--names-only", action="store_true", help="omit the command, which takes longer")
     options = parser.parse_args(arguments)
     use_disk()
     print(describe())  # noqa: T201
     print("store         marks  program        seconds   CPU s   MiB  slowest ms  otherwise")  # noqa: T201
     for name in options.only:
-        _run_store(name, options.scale)
+        _run_store(name, options.scale, names_only=options.names_only)
 
 
 if __name__ == "__main__":
