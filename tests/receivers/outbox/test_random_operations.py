@@ -1,4 +1,4 @@
-"""An operator retries and skips at random, beside relays of this and the last release that are killed and paused.
+"""An operator retries and skips at random, beside relays of this and the last release that crash and pause.
 
 The relays and the operator append to one log, which gives the order of calls and skips.
 """
@@ -82,18 +82,24 @@ def test_each_entry_is_delivered_or_skipped_in_order(
 
     def start(index):
         command = [sys.executable, RELAY, kind, env.database.address, hosts, log, str(chance.random())]
-        command.append(str(1 if environments[index] else slots))
-        return subprocess.Popen(command, env=environments[index], stderr=subprocess.DEVNULL)
+        return subprocess.Popen([*command, str(slots)], env=environments[index], stderr=subprocess.DEVNULL)
 
     def kill(index):
         relays[index].kill()
         relays[index].wait()
 
-    def add():
+    def restart_crashed():
+        for index, relay in enumerate(relays):
+            if relay.poll() is not None:
+                relays[index] = start(index)
+                counts["crashes"] += 1
+
+    def add(body):
         resource = chance.choice(list(keys_of))
         with env.store.transaction(resource, Grant(len(keys_of[resource]) + 1)) as connection:
-            key = env.outbox.add(connection, resource, b"poison" if chance.random() < 0.15 else b"mail")
+            key = env.outbox.add(connection, resource, body)
         keys_of[resource].append(key)
+        return key
 
     def skip(*keys):
         try:
@@ -110,7 +116,8 @@ def test_each_entry_is_delivered_or_skipped_in_order(
             file.writelines(f"skipped {key} -\n" for key in keys)
 
     def operate():
-        failed = [each.key for each in env.outbox.status().failures]
+        # A killer stays until a crash has counted as its attempt.
+        failed = [each.key for each in env.outbox.status().failures if each.tries or each.key not in killers]
         if failed and chance.random() < 0.3:
             with contextlib.suppress(StoreBusy):  # InnoDB's choice in a deadlock with a relay
                 counts["retries"] += env.outbox.retry(chance.choice([*failed, None]))
@@ -118,6 +125,7 @@ def test_each_entry_is_delivered_or_skipped_in_order(
             skip(*chance.sample(keys, min(len(keys), chance.choice([1, 1, 2]))))
 
     def is_drained():
+        restart_crashed()
         for entry in env.outbox.failed():
             (skip if entry.set_aside or entry.tries > 2 else bool)(entry.key)
         return not env.outbox.status().waiting
@@ -125,7 +133,9 @@ def test_each_entry_is_delivered_or_skipped_in_order(
     relays = [start(0), start(1)]
     try:
         eventually(log.read_text, "a relay leads")
+        killers = {add(b"kills"), add(b"kills")}
         for step in range(steps):
+            restart_crashed()
             for index in [index for index, until in paused.items() if until < time.monotonic()]:
                 del paused[index]
                 relays[index].send_signal(signal.SIGCONT)
@@ -147,7 +157,7 @@ def test_each_entry_is_delivered_or_skipped_in_order(
                                 paused[index] = 0
                                 continue
             for _ in range(min(slots, 3)):  # so that calls overlap
-                add()
+                add(b"poison" if chance.random() < 0.15 else b"mail")
                 operate()
             time.sleep(chance.uniform(0, 0.15))
         for index in paused:
@@ -160,5 +170,7 @@ def test_each_entry_is_delivered_or_skipped_in_order(
     late = check_log(log.read_text().splitlines(), keys_of, skipped | overdue, slots)
     marked = env.sql("SELECT o.key FROM {outbox} AS o WHERE substr(error, 1, 9) = '[skipped]'")
     assert {str(key) for (key,) in marked} - overdue == skipped - overdue != set()
+    assert killers <= skipped | overdue
+    assert counts["crashes"]
     assert env.database.count("due IS NULL") == sum(map(len, keys_of.values()))
     print(f"{sum(map(len, keys_of.values()))} entries, {len(skipped)} skipped, {late} late calls, {dict(counts)}")
