@@ -30,6 +30,13 @@ def check_put_options_for_publishing(put_options: Options) -> None:
         raise AccessConflict(f"put_options sets {names}", f"remove {names} from put_options")
 
 
+def check_put_options_for_retired_report(put_options: Options) -> None:
+    """``unpublish()`` ends the readers' access, which an ACL on the next version would silently restore."""
+    if "ACL" in access_options(put_options):
+        found = "this report was unpublished, and put_options sets ACL, which would open its next version"
+        raise AccessConflict(found, "remove ACL from put_options")
+
+
 def check_objects(objects: Objects, keys: Iterable[str]) -> None:
     """Refuse to start or resume publishing while one of these objects has an ACL or tags."""
     found = []

@@ -52,7 +52,22 @@ def test_other_receiver_with_the_option_uploads_nothing_for_a_published_report(s
             can_retry(caught.value),
         ) == ([], False)
     assert store.unpublish("r")
-    handle.write(b"new")
+
+
+def test_unpublished_report_accepts_tags_but_no_acl(site):
+    site.store.claim("r", stamp(1)).write(b"old")
+    site.store.unpublish("r")
+    handle = site.worker(PUBLIC, publish=False).claim("r", stamp(2))
+
+    def stream():
+        with handle.open("wb") as file:
+            file.write(b"new")
+
+    for change in lambda: handle.write(b"new"), stream:
+        with pytest.raises(ReceiverError, match=r"was unpublished.*remove ACL from put_options"):
+            change()
+    assert (handle.read(), [site.access(body) for body in site.bodies()]) == (b"old", [NO_ACCESS])
+    site.worker(TAGGED, publish=False).claim("r", stamp(3)).write(b"new")
     assert [site.access(body) != NO_ACCESS for body in site.bodies()] == [True]
 
 
