@@ -242,7 +242,7 @@ def test_text_output_has_one_line_per_finding(zkfence_ensemble: LocalEnsemble, z
     report = CliRunner().invoke(app, ["check", *zk, "--session-timeout", "100"])
     lines = report.stdout.splitlines()
     assert [line.split()[1] for line in lines if line.startswith("warning")] == ["session"]
-    assert lines[-1] == "Healthy."
+    assert lines[-1] == "Healthy, but see the warnings."
 
 
 def test_invalid_arguments_are_usage_errors(zkfence_ensemble: LocalEnsemble) -> None:
