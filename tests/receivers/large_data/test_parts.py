@@ -21,12 +21,12 @@ GIB = 2**10
 
 @pytest.fixture(autouse=True)
 def _scale(monkeypatch):
-    def immediately(call, *arguments, future):
-        future.set_result(call(*arguments))
+    def immediately(future, call):
+        future.set_result(call())
 
     monkeypatch.setattr(_staged, "PART", _staged.PART // 2**20)
     monkeypatch.setattr(_s3_multipart, "_LARGEST_PART", 5 * GIB)
-    monkeypatch.setattr(_s3_multipart, "in_thread", immediately)
+    monkeypatch.setattr(_s3_multipart, "in_thread_or_here", immediately)
 
 
 @pytest.fixture
